@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "algos/method.h"
+#include "algos/plugin.h"
 #include "algos/spec.h"
 #include "base/names.h"
 
@@ -111,7 +112,8 @@ const struct algorithm *algorithm_find(const char *name)
     for (size_t i = 0; i < countof(algorithms); i++)
         if (is_called(algorithms[i]->name, algorithms[i]->aliases, name))
             return algorithms[i];
-    return nullptr;
+    const struct plugin *plugin = plugin_find(name);
+    return plugin != nullptr && plugin->kind == PLUGIN_ALGORITHM ? &plugin->algorithm : nullptr;
 }
 
 const struct algorithm *catalogue_collective(const char *name)
@@ -127,7 +129,8 @@ const struct method *method_find(const char *name)
     for (size_t i = 0; i < countof(methods); i++)
         if (is_called(methods[i]->name, methods[i]->aliases, name))
             return methods[i];
-    return nullptr;
+    const struct plugin *plugin = plugin_find(name);
+    return plugin != nullptr && plugin->kind == PLUGIN_METHOD ? &plugin->method : nullptr;
 }
 
 const struct graph *graph_find(const char *name)

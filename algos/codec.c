@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/plugin.h"
 #include "algos/spec.h"
 #include "algos/sum_error.h"
 #include "base/memory.h"
@@ -33,6 +34,9 @@ const struct codec *codec_find(const char *name)
     const char *names[CODECS];
     for (size_t i = 0; i < CODECS; i++)
         names[i] = catalogue[i]->name;
+    const struct plugin *plugin = plugin_find(name);
+    if (plugin != nullptr && plugin->kind == PLUGIN_CODEC)
+        return &plugin->codec;
     const int index = name_find(name, names, CODECS);
     return index >= 0 ? catalogue[index] : nullptr;
 }
@@ -48,6 +52,7 @@ static enum status unknown(const char *name)
     const char *names[CODECS];
     for (size_t i = 0; i < CODECS; i++)
         names[i] = catalogue[i]->name;
+    TRY(plugin_check_unknown(name));
     return fail_unknown("wire format", name, names, CODECS);
 }
 
@@ -111,10 +116,12 @@ static enum status fill_options(struct wire_format *format, const char *options)
 enum status wire_format_open(const struct codec *codec, const char *options, struct wire_format *format)
 {
     *format = (struct wire_format){.codec = codec};
-    const enum status status = fill_options(format, options);
+    enum status status = fill_options(format, options);
+    if (status >= 0 && codec->plugin != nullptr)
+        status = codec->plugin->examine(format);
     if (status < 0)
         wire_format_release(format);
-    else if (codec->rounding != nullptr)
+    else if (wire_format_has_rounding(format))
         format->is_unchecked = strcmp(option_text(&format->options, "check"), "no") == 0;
     return status;
 }
@@ -288,6 +295,11 @@ bool wire_format_has_pages(const struct wire_format *format)
     return wire_format_page(format) > 0;
 }
 
+bool wire_format_has_rounding(const struct wire_format *format)
+{
+    return wire_format_has_pages(format) && (format->codec->rounding != nullptr || format->codec->plugin != nullptr);
+}
+
 bool wire_format_has_feedback(const struct wire_format *format)
 {
     return !wire_format_by_element(format) && !wire_format_has_pages(format);
@@ -315,14 +327,38 @@ double wire_format_ratio(const struct wire_format *format, size_t segment)
     return (double)wire_format_bound(format, segment) / ((double)segment * sizeof(float));
 }
 
+/* No trial covers all inputs, so a plug-in writes into a buffer with room to spare, and never into a message. */
+static size_t encode_guarded(const struct wire_format *format, uint64_t key, const float *values, size_t count,
+                             void *bytes)
+{
+    static constexpr unsigned char GUARD[16] = {0xa5, 0x5a, 0xc3, 0x3c, 0x96, 0x69, 0xe1, 0x1e,
+                                                0xa5, 0x5a, 0xc3, 0x3c, 0x96, 0x69, 0xe1, 0x1e};
+    const size_t bound = wire_format_bound(format, count);
+    unsigned char *own = malloc(2 * bound + CODEC_PAGE_MOST * sizeof(float));
+    if (own == nullptr)
+        return format->codec->encode(&format->options, key, values, count, bytes);
+    memcpy(own + bound, GUARD, sizeof GUARD);
+    const size_t length = format->codec->encode(&format->options, key, values, count, own);
+    if (length != bound || memcmp(own + bound, GUARD, sizeof GUARD) != 0)
+        format->codec->plugin->has_overrun = true;
+    memcpy(bytes, own, bound);
+    free(own);
+    return bound;
+}
+
 size_t wire_format_encode(const struct wire_format *format, uint64_t key, const float *values, size_t count,
                           void *bytes)
 {
+    if (format->codec->plugin != nullptr)
+        return encode_guarded(format, key, values, count, bytes);
     return format->codec->encode(&format->options, key, values, count, bytes);
 }
 
 static enum status check_length(const struct wire_format *format, size_t length, size_t count)
 {
+    if (format->codec->plugin != nullptr && format->codec->plugin->has_overrun)
+        return fail(STATUS_FORMAT, "the wire format %s is wrong: for some values, encode() does not keep to bound()",
+                    format->codec->name);
     const bool codec_checks = format->codec->element_bytes == 0 && !wire_format_has_pages(format);
     if (codec_checks || length == wire_format_bound(format, count))
         return STATUS_OK;
@@ -341,7 +377,19 @@ enum status wire_format_decode_add(const struct wire_format *format, const void 
                                    const float *addends, float *sums, size_t count)
 {
     TRY(check_length(format, length, count));
-    return format->codec->decode_add(&format->options, bytes, length, addends, sums, count);
+    if (format->codec->decode_add != nullptr)
+        return format->codec->decode_add(&format->options, bytes, length, addends, sums, count);
+    const unsigned char *next = bytes;
+    for (size_t at = 0; at < count; at += CODEC_PAGE_MOST) {
+        float decoded[CODEC_PAGE_MOST];
+        const size_t part = count - at < CODEC_PAGE_MOST ? count - at : CODEC_PAGE_MOST;
+        const size_t part_length = wire_format_bound(format, part);
+        TRY(format->codec->decode(&format->options, next, part_length, decoded, part));
+        for (size_t i = 0; i < part; i++)
+            sums[at + i] = addends[at + i] + decoded[i];
+        next += part_length;
+    }
+    return STATUS_OK;
 }
 
 double wire_format_error(const struct wire_format *format, size_t count, double norm, double most)

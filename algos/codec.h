@@ -65,12 +65,16 @@ struct codec {
     size_t page; /* values per page: a power of two from 2 to CODEC_PAGE_MOST; 0 for a format without pages */
     /* The effect of one encoding. If it is NULL, no error is predicted, and no schedule is refused for its error. */
     struct codec_rounding (*rounding)(const struct option_values *o);
-    /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`. */
+    /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`.
+     * It saves a pass over the values, and may be NULL. */
     enum status (*decode_add)(const struct option_values *o, const unsigned char *bytes, size_t length,
                               const float *addends, float *sums, size_t count);
     enum page_kernel kernel; /* Without one, the host codes the pages of vectors on a GPU. */
     /* The speeds of one CPU core, in bytes of f32 values per second, for a format that sim/platform/coding.c lacks. */
     double encode_bytes_per_s, decode_bytes_per_s;
+
+    /* Only chorale sets this. It measures a plug-in's rounding and speeds, and ignores those fields and `kernel`. */
+    struct plugin *plugin;
 };
 
 constexpr int CODEC_PAGE_MOST = 4096;
@@ -101,14 +105,15 @@ size_t codec_ratio_count(const struct option_values *o, size_t count);
 
 /* Returns all codecs, in the order in which codec.def lists them. */
 const struct codec *const *codec_catalogue(size_t *count);
-const struct codec *codec_find(const char *name); /* NULL if unknown */
+const struct codec *codec_find(const char *name); /* also among the loaded plug-ins; NULL if unknown */
 
 /* The parsed value of --wire=. A zeroed struct means no encoding. */
 struct wire_format {
     const struct codec *codec;
     struct option_values options;
-    bool rounds_weights; /* weights=rounded */
-    bool is_unchecked;   /* check=no, or the format of a run that has already begun */
+    bool rounds_weights;            /* weights=rounded */
+    bool is_unchecked;              /* check=no, or the format of a run that has already begun */
+    struct codec_rounding measured; /* only for a plug-in */
 };
 
 /* Parse NAME[:key=value[,key=value...]]. Fails with STATUS_USAGE. Release with wire_format_release(). */
@@ -132,6 +137,8 @@ enum status wire_format_check_compressed(const struct wire_format *format, const
 bool wire_format_by_element(const struct wire_format *format);
 size_t wire_format_page(const struct wire_format *format); /* values per page; 0 without pages, or for NULL */
 bool wire_format_has_pages(const struct wire_format *format);
+/* True if the format has pages, and their rounding is stated or measured. */
+bool wire_format_has_rounding(const struct wire_format *format);
 /* True if the format encodes the message of `op`. Pass NULL for a format that changes nothing. */
 static inline bool wire_format_encodes(const struct wire_format *format, const struct op *op)
 {

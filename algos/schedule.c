@@ -72,7 +72,8 @@ static enum status create_unsorted(const struct algorithm *algorithm, const stru
         return status;
     }
     *shape = made;
-    return shape_keep_if(check_shape(made), shape);
+    TRY(shape_keep_if(check_shape(made), shape));
+    return algorithm->prove != nullptr ? shape_keep_if(algorithm->prove(made, request), shape) : STATUS_OK;
 }
 
 static enum status create_sorted(const struct algorithm *algorithm, const struct shape_request *request, int root,

@@ -260,6 +260,9 @@ struct algorithm {
     double (*cost)(const struct shape *shape, const struct cost_model *model, size_t bytes);
     /* For TRAIT_MIXING: compute to = W from, with one value per worker. The verifier proves that the ops apply W. */
     void (*mix)(const struct shape *shape, const double *from, double *to);
+
+    /* Only chorale sets this, for a plug-in. shape_create() calls it for every new shape. */
+    enum status (*prove)(const struct shape *shape, const struct shape_request *request);
 };
 
 static inline bool shape_rotates(const struct shape *shape)

@@ -8,6 +8,7 @@
 
 #include "algos/graph.h"
 #include "algos/method.h"
+#include "algos/plugin.h"
 #include "algos/suggest.h"
 #include "base/hash.h"
 #include "base/names.h"
@@ -110,6 +111,7 @@ static enum status unknown_name(const char *name, bool outermost)
                     "%s: a method in Python needs a PyTorch script: run one with chorale.launch or "
                     "chorale.simulate, or write the method in C",
                     name);
+    TRY(plugin_check_unknown(name));
     add_names(&known, outermost);
     add_names(&words, outermost);
     add_other_names(&words, outermost);

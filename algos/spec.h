@@ -48,7 +48,7 @@ const struct algorithm *const *catalogue_collectives(size_t *count); /* schedule
 const struct method *const *catalogue_methods(size_t *count);
 const struct preset *catalogue_presets(size_t *count);
 const struct external *catalogue_externals(size_t *count);
-/* Find an entry by name or alias. Returns NULL for an unknown name. */
+/* Find an entry by name or alias, or a loaded plug-in (plugin.h). Returns NULL for an unknown name. */
 const struct algorithm *algorithm_find(const char *name);
 const struct algorithm *catalogue_collective(const char *name);
 const struct method *method_find(const char *name);

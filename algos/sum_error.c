@@ -6,6 +6,7 @@
 
 constexpr double LEAST_LENGTH = 0.96; /* The model can be off by a point, and no accepted sum may be 5 % too short. */
 constexpr double MOST_ERROR = 1.0;
+constexpr double LEAST_COMPOUNDING = 0.01;  /* Below this, predict() would lose its digits. */
 constexpr double ALL_PAIRS_ROUNDINGS = 2.0; /* the most that `auto` needs */
 
 /* The mean of factor^k over k = 1, 2, ..., 2 * roundings - 1. */
@@ -25,32 +26,53 @@ static struct sum_error predict(struct codec_rounding once, double roundings)
         .length = length, .error = energy - 2 * length + 1, .hops = (once.energy - 2 * once.length + 1) * rounded};
 }
 
-static bool has_model(const struct wire_format *format)
+static struct codec_rounding rounding_of(const struct wire_format *format)
 {
-    return wire_format_has_pages(format) && format->codec->rounding != nullptr;
+    return format->codec->plugin != nullptr ? format->measured : format->codec->rounding(&format->options);
+}
+
+struct codec_rounding sum_error_fit(struct sum_error once, struct sum_error ring, int hops)
+{
+    constexpr int HALVINGS = 40;
+    const double roundings = (hops + 1) / 2.0;
+    double low = 0, high = 2;
+    for (int k = 0; k < HALVINGS; k++)
+        *(mean_power((low + high) / 2, roundings) < ring.length ? &low : &high) = (low + high) / 2;
+    /* Rounding to nearest drops small terms from a long sum, which a single rounding does not show. */
+    const double in_ring = ring.length == 1 ? 1 : high;
+    struct codec_rounding fitted = {.length = fabs(in_ring - 1) > fabs(once.length - 1) ? in_ring : once.length};
+    fitted.energy = once.error + 2 * fitted.length - 1;
+    low = 0;
+    high = 1;
+    for (int k = 0; k < HALVINGS; k++) {
+        fitted.compounding = (low + high) / 2;
+        *(predict(fitted, roundings).error < ring.error ? &low : &high) = fitted.compounding;
+    }
+    fitted.compounding = fmax(fitted.compounding, LEAST_COMPOUNDING);
+    return fitted;
 }
 
 struct sum_error sum_error_of(const struct wire_format *format, double roundings)
 {
-    if (!has_model(format))
+    if (!wire_format_has_rounding(format))
         return (struct sum_error){NAN, NAN, NAN};
-    return predict(format->codec->rounding(&format->options), roundings);
+    return predict(rounding_of(format), roundings);
 }
 
-static bool is_harmless(struct sum_error sum)
+bool sum_error_is_harmless(struct sum_error sum)
 {
-    return sum.length >= LEAST_LENGTH && sum.error <= MOST_ERROR;
+    return sum.length >= LEAST_LENGTH && sum.length <= 2 - LEAST_LENGTH && sum.error <= MOST_ERROR;
 }
 
 double sum_error_most_roundings(const struct wire_format *format)
 {
-    if (!has_model(format))
+    if (!wire_format_has_rounding(format))
         return INFINITY;
-    const struct codec_rounding once = format->codec->rounding(&format->options);
+    const struct codec_rounding once = rounding_of(format);
     double harmless = 0.5, harmful = 0x1p20;
     while (harmful - harmless > 0x1p-10) {
         const double middle = (harmless + harmful) / 2;
-        if (is_harmless(predict(once, middle)))
+        if (sum_error_is_harmless(predict(once, middle)))
             harmless = middle;
         else
             harmful = middle;
@@ -60,18 +82,18 @@ double sum_error_most_roundings(const struct wire_format *format)
 
 enum status sum_error_check(const struct wire_format *format, const struct shape *shape)
 {
-    if (format->is_unchecked || !has_model(format) || shape->roundings == 0)
+    if (format->is_unchecked || !wire_format_has_rounding(format) || shape->roundings == 0)
         return STATUS_OK;
     const struct sum_error sum = sum_error_of(format, shape->roundings);
-    if (is_harmless(sum))
+    if (sum_error_is_harmless(sum))
         return STATUS_OK;
     struct text name = {}, harm = {};
     wire_format_canonical(format, &name);
-    if (sum.length < LEAST_LENGTH)
-        text_addf(&harm, "be %.0f %% too short", 100 * (1 - sum.length));
+    if (fabs(sum.length - 1) > 1 - LEAST_LENGTH)
+        text_addf(&harm, "be %.0f %% too %s", 100 * fabs(sum.length - 1), sum.length < 1 ? "short" : "long");
     else
         text_add(&harm, "be mostly noise");
-    const bool has_cure = is_harmless(sum_error_of(format, ALL_PAIRS_ROUNDINGS));
+    const bool has_cure = sum_error_is_harmless(sum_error_of(format, ALL_PAIRS_ROUNDINGS));
     (void)fail(
         STATUS_REFUSED,
         "%s on %d workers rounds a gradient %.3g times on average, so with the wire format %s its sums would %s: "

@@ -18,13 +18,19 @@ struct sum_error {
     double hops;   /* the sum of the squared errors of all roundings; it equals `error` if they have no bias */
 };
 
-/* All fields are NAN if the format has no rounding(). `roundings` is at least 1. */
+/* Return the rounding that explains the measured `length` and `error` of one term, and of a sum of `hops` terms that was
+ * rounded after each. */
+struct codec_rounding sum_error_fit(struct sum_error once, struct sum_error ring, int hops);
+/* False if the sum is about 5 % too short or too long, or if its error exceeds it. */
+bool sum_error_is_harmless(struct sum_error sum);
+
+/* All fields are NAN unless wire_format_has_rounding(). `roundings` is at least 1. */
 struct sum_error sum_error_of(const struct wire_format *format, double roundings);
 /* The largest shape.roundings that sum_error_check() accepts without check=no. INFINITY if the format has no limit, or
  * is NULL. */
 double sum_error_most_roundings(const struct wire_format *format);
-/* STATUS_REFUSED if the sums would be about 5 % too short, or their error would exceed them, unless the format is
- * unchecked. A schedule that is not adapted to pages passes. */
+/* STATUS_REFUSED if the sums would not be harmless, unless the format is unchecked.
+ * A schedule that is not adapted to pages passes. */
 enum status sum_error_check(const struct wire_format *format, const struct shape *shape);
 
 #endif

@@ -484,3 +484,17 @@ enum status folder_create(const char *path)
     free(prefix);
     return status;
 }
+
+enum status folder_of_cache(const char *name, struct text *folder)
+{
+    /* NOLINTNEXTLINE(concurrency-mt-unsafe): no concurrent setenv() */
+    const char *cache = getenv("XDG_CACHE_HOME"), *home = getenv("HOME");
+    if (cache != nullptr && cache[0] == '/')
+        text_add(folder, cache);
+    else if (home != nullptr && home[0] != '\0')
+        text_addf(folder, "%s/.cache", home);
+    else
+        return fail(STATUS_USAGE, "neither XDG_CACHE_HOME nor HOME is set");
+    text_addf(folder, "/chorale/%s", name);
+    return text_check(folder);
+}

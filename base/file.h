@@ -7,6 +7,7 @@
 #include <stdint.h>
 
 #include "base/status.h"
+#include "base/text.h"
 
 /* Read a text file, pipe or device into a NUL-terminated buffer that the caller frees. A byte order mark is dropped,
  * UTF-16 becomes UTF-8, and "~/" means $HOME. Returns STATUS_FORMAT if the input exceeds `limit` bytes or is
@@ -48,6 +49,9 @@ int file_descriptor(const struct file_writer *writer);
 enum status file_commit(struct file_writer *writer);
 void file_abandon(struct file_writer *writer); /* accepts NULL; removes the temporary file */
 
+/* Append the path of the folder `name` in chorale's part of the user's cache. Returns STATUS_USAGE if neither
+ * XDG_CACHE_HOME nor HOME is set. */
+enum status folder_of_cache(const char *name, struct text *folder);
 /* mkdir -p. */
 enum status folder_create(const char *path);
 

@@ -1,6 +1,7 @@
 file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*.c)
 add_executable(chorale ${sources})
 target_link_libraries(chorale PRIVATE chorale_flags ${CMAKE_DL_LIBS} chorale_nn chorale_sim chorale_comm chorale_algos chorale_base)
+add_dependencies(chorale chorale_plugins)
 target_compile_definitions(chorale PRIVATE CHORALE_VERSION="${PROJECT_VERSION}"
                            CHORALE_EXPERIMENTS="${CMAKE_SOURCE_DIR}/experiments")
 

@@ -9,6 +9,7 @@
 #include "algos/suggest.h"
 #include "base/names.h"
 #include "cli/common/program.h"
+#include "comm/plugins/plugins.h"
 #include "nn/models/model.h"
 
 static const char head[] =
@@ -118,16 +119,19 @@ static json_t *method_json(const struct method *method)
     return entry;
 }
 
+static json_t *schedule_json(const struct algorithm *a, const char *kind)
+{
+    return entry_json(a->name, a->aliases, kind, a->summary, a->source, !(a->traits & TRAIT_INEXACT), a->traits,
+                      a->options);
+}
+
 static json_t *schedules_json(const struct algorithm *const *(*catalogue)(size_t *count), const char *kind)
 {
     json_t *list = json_array();
     size_t count = 0;
     const struct algorithm *const *algorithms = catalogue(&count);
-    for (size_t i = 0; i < count; i++) {
-        const struct algorithm *a = algorithms[i];
-        json_array_append_new(list, entry_json(a->name, a->aliases, kind, a->summary, a->source,
-                                               !(a->traits & TRAIT_INEXACT), a->traits, a->options));
-    }
+    for (size_t i = 0; i < count; i++)
+        json_array_append_new(list, schedule_json(algorithms[i], kind));
     return list;
 }
 
@@ -138,6 +142,12 @@ static json_t *algorithms_json(void)
     const struct method *const *methods = catalogue_methods(&count);
     for (size_t i = 0; i < count; i++)
         json_array_append_new(list, method_json(methods[i]));
+    for (const struct plugin *plugin = plugin_latest(); plugin != nullptr; plugin = plugin->next) {
+        if (plugin->kind == PLUGIN_ALGORITHM)
+            json_array_append_new(list, schedule_json(&plugin->algorithm, "schedule"));
+        if (plugin->kind == PLUGIN_METHOD)
+            json_array_append_new(list, method_json(&plugin->method));
+    }
     const struct external *externals = catalogue_externals(&count);
     for (size_t i = 0; i < count; i++) {
         const struct external *e = &externals[i];
@@ -207,19 +217,24 @@ static json_t *gatherings_json(void)
     return list;
 }
 
+static json_t *codec_json(const struct codec *codec)
+{
+    return json_pack("{s:s, s:s, s:s, s:b, s:b, s:i, s:o}", "name", codec->name, "summary", or_empty(codec->summary),
+                     "source", or_empty(codec->source), "lossless", (codec->traits & CODEC_LOSSLESS) != 0,
+                     "closed_under_sum", (codec->traits & CODEC_CLOSED_UNDER_SUM) != 0, "page", (int)codec->page,
+                     "options", options_json(codec->options));
+}
+
 static json_t *wire_formats_json(void)
 {
     size_t count = 0;
     json_t *list = json_array();
     const struct codec *const *codecs = codec_catalogue(&count);
-    for (size_t i = 0; i < count; i++) {
-        const unsigned traits = codecs[i]->traits;
-        json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:b, s:b, s:i, s:o}", "name", codecs[i]->name, "summary",
-                                              codecs[i]->summary, "source", codecs[i]->source, "lossless",
-                                              (traits & CODEC_LOSSLESS) != 0, "closed_under_sum",
-                                              (traits & CODEC_CLOSED_UNDER_SUM) != 0, "page", (int)codecs[i]->page,
-                                              "options", options_json(codecs[i]->options)));
-    }
+    for (size_t i = 0; i < count; i++)
+        json_array_append_new(list, codec_json(codecs[i]));
+    for (const struct plugin *plugin = plugin_latest(); plugin != nullptr; plugin = plugin->next)
+        if (plugin->kind == PLUGIN_CODEC)
+            json_array_append_new(list, codec_json(&plugin->codec));
     return list;
 }
 
@@ -411,16 +426,28 @@ static enum status add_named(struct text *text, const json_t *document, const ch
     return unknown_entry(document, name);
 }
 
+/* The word may be the file of a plug-in, which the catalogue has only once it is loaded. */
+static enum status add_typed(struct text *text, const char *word)
+{
+    struct text name = {};
+    enum status status = plugins_resolve(word, &name);
+    json_t *document = catalogue_json();
+    if (status >= 0)
+        status = document != nullptr ? add_named(text, document, text_string(&name))
+                                     : fail(STATUS_NO_MEMORY, "list: out of memory");
+    json_decref(document);
+    text_release(&name);
+    return status;
+}
+
 static enum status list_named(const struct option_values *options, char **names)
 {
     if (option_given(options, "canonical") || option_given(options, "identity") || option_flag(options, "json"))
         return fail(STATUS_USAGE, "unexpected word \"%s\": list takes names only without options", names[0]);
     struct text text = {};
-    json_t *document = catalogue_json();
-    enum status status = document != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "list: out of memory");
+    enum status status = STATUS_OK;
     for (; status >= 0 && *names != nullptr; names++)
-        status = add_named(&text, document, *names);
-    json_decref(document);
+        status = add_typed(&text, *names);
     if (status >= 0)
         return program_print(&text);
     text_release(&text);

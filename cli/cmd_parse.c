@@ -11,6 +11,7 @@
 #include "base/names.h"
 #include "base/units.h"
 #include "cli/common/program.h"
+#include "comm/plugins/plugins.h"
 #include "sim/platform/platform.h"
 
 static const char head[] =
@@ -28,6 +29,7 @@ static const char head[] =
     "  list         comma-separated entries\n"
     "  specs        algorithms, such as 'Ring, DiLoCo:period=50'\n"
     "  wire         a wire format, such as bfloat16\n"
+    "  plugins      JSON: the text with a name for each FILE.c or FILE.so, and their built libraries\n"
     "  platform, profile, recipe\n"
     "               the path of a file, or of a bundled one such as 10GbE or V100\n"
     "  network      a platform file, with each table of pairs replaced by the lines that it means\n"
@@ -140,13 +142,33 @@ static enum status add_specs(const char *text, const char *separator, struct tex
 
 static enum status specs(const char *text, struct text *out)
 {
-    return add_specs(text, "\n", out);
+    struct text resolved = {};
+    enum status status = plugins_resolve(text, &resolved);
+    if (status >= 0)
+        status = add_specs(text_string(&resolved), "\n", out);
+    text_release(&resolved);
+    return status;
+}
+
+static enum status plugins(const char *text, struct text *)
+{
+    struct text resolved = {};
+    enum status status = plugins_resolve(text, &resolved);
+    json_t *list = json_array();
+    for (const struct plugin *plugin = plugin_latest(); plugin != nullptr; plugin = plugin->next)
+        json_array_append_new(list, json_pack("{ss ss ss?}", "name", plugin->name, "library", plugins_library(plugin),
+                                              "sources", plugins_sources(plugin)));
+    if (status >= 0)
+        status = program_print_json(json_pack("{ss sO}", "text", text_string(&resolved), "plugins", list));
+    json_decref(list);
+    text_release(&resolved);
+    return status;
 }
 
 static enum status wire(const char *text, struct text *out)
 {
     struct wire_format format;
-    TRY(wire_format_parse(text, &format));
+    TRY(plugins_parse_wire(text, &format));
     wire_format_canonical(&format, out);
     text_add(out, "\n");
     wire_format_release(&format);
@@ -245,10 +267,10 @@ static enum status parse_value(const char *kind, const char *text)
     static const struct {
         const char *name;
         enum status (*add)(const char *text, struct text *out);
-    } kinds[] = {{"counts", counts},   {"whole", whole},   {"number", number},  {"size", size},
-                 {"sizes", sizes},     {"rate", rate},     {"rates", rates},    {"time", seconds},
-                 {"list", items},      {"specs", specs},   {"wire", wire},      {"platform", platform},
-                 {"profile", profile}, {"recipe", recipe}, {"network", network}};
+    } kinds[] = {{"counts", counts},   {"whole", whole},   {"number", number},   {"size", size},
+                 {"sizes", sizes},     {"rate", rate},     {"rates", rates},     {"time", seconds},
+                 {"list", items},      {"specs", specs},   {"wire", wire},       {"platform", platform},
+                 {"profile", profile}, {"recipe", recipe}, {"network", network}, {"plugins", plugins}};
     enum { KINDS = countof(kinds) };
     const char *names[KINDS];
     struct text out = {};

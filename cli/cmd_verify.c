@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "algos/interpreter/paging.h"
+#include "algos/plugin.h"
 #include "algos/verify/similar.h"
 #include "algos/verify/verify_method.h"
 #include "base/hash.h"
@@ -297,7 +298,8 @@ static enum status verify_plan(const struct method_plan *plan, struct row *row)
         if (!row->ok)
             return STATUS_OK;
     }
-    if (row->only_schedules)
+    const bool is_bundled = plugin_find(plan->method->name) == nullptr; /* The test suite has checked it. */
+    if (row->only_schedules && is_bundled)
         return STATUS_OK;
     TRY(verify_method(plan, exceptions));
     row->gathers = plan->gathering != nullptr;

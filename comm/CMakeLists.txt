@@ -40,4 +40,22 @@ if(CHORALE_SELF_CONTAINED)
     chorale_shared(chorale_libfabric chorale-libfabric libfabric.c PkgConfig::FABRIC)
 endif()
 
+# Users' plug-ins are compiled against this module (plugins/interface.h).
+file(GLOB_RECURSE headers RELATIVE ${PROJECT_SOURCE_DIR} CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/algos/*.h
+     ${PROJECT_SOURCE_DIR}/base/*.h)
+list(TRANSFORM headers REPLACE ".+" "{\"\\0\", (const char[]){\n#embed \"${PROJECT_SOURCE_DIR}/\\0\" suffix(, 0)\n}},\n")
+list(JOIN headers "" rows)
+file(CONFIGURE OUTPUT plugin_headers.def CONTENT "@rows@" @ONLY)
+set(soname chorale-plugins-${PROJECT_VERSION}.so)
+add_library(chorale_plugins MODULE modules/plugins.c)
+target_include_directories(chorale_plugins PRIVATE ${CMAKE_CURRENT_BINARY_DIR})
+target_compile_definitions(chorale_plugins PRIVATE PLUGIN_SONAME="${soname}")
+target_compile_options(chorale_plugins PRIVATE -funsigned-char) # The headers have UTF-8.
+target_link_libraries(chorale_plugins PRIVATE chorale_flags $<LINK_LIBRARY:WHOLE_ARCHIVE,chorale_algos,chorale_base>)
+target_link_options(chorale_plugins PRIVATE LINKER:-Bsymbolic,-soname,${soname})
+set_target_properties(chorale_plugins PROPERTIES PREFIX "" OUTPUT_NAME chorale-plugins NO_SONAME ON
+                      LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}
+                      LINK_LIBRARY_OVERRIDE "WHOLE_ARCHIVE,chorale_algos,chorale_base")
+
 add_subdirectory(library)
+add_dependencies(chorale_library chorale_plugins)

@@ -15,6 +15,10 @@ set(cuda_modules chorale_device_comm chorale_device_cuda chorale_external_nccl)
 # The program looks for its modules in its own folder and for its data in ../../share/chorale, so the prefix can be moved.
 set(program_targets chorale ${cuda_modules} chorale_external_mpich chorale_external_openmpi
     chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric chorale_delay_line chorale_connection_rate)
+set(common_modules chorale_plugins) # Both the program and libchorale load these.
+if(TARGET chorale_bootstrap_pmix)
+    list(APPEND common_modules chorale_bootstrap_pmix)
+endif()
 foreach(target ${program_targets})
     if(TARGET ${target} AND target IN_LIST cuda_modules)
         install(TARGETS ${target} DESTINATION ${prefix}lib/chorale OPTIONAL)
@@ -33,6 +37,10 @@ set(experiments ${CMAKE_SOURCE_DIR}/experiments)
 install(DIRECTORY ${experiments}/platforms ${experiments}/profiles ${experiments}/recipes DESTINATION ${data})
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md"
         REGEX "/(__pycache__|_sphinx|generate)$" EXCLUDE)
+# The headers of plug-ins, and the sources to start one from. They lie beside the manual, whose links lead to them.
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/algos ${CMAKE_SOURCE_DIR}/base DESTINATION ${data} FILES_MATCHING PATTERN "*.h"
+        REGEX "/algos/(algorithms|codecs|methods)/[^/]*[.]c$")
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/examples/plugins DESTINATION ${data}/examples)
 install(PROGRAMS ${experiments}/hosts.sh ${experiments}/python.sh DESTINATION ${data})
 
 # An install run path lacks the folders within the checkout, where an environment with libraries may lie.
@@ -48,7 +56,7 @@ foreach(variable ${variables})
     endif()
 endforeach()
 # CMake would pad the run paths of the built files with empty entries, which mean the working folder.
-foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
+foreach(target ${program_targets} chorale_library ${common_modules})
     if(TARGET ${target})
         set_target_properties(${target} PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON BUILD_WITH_INSTALL_RPATH ON)
         set_property(TARGET ${target} APPEND PROPERTY INSTALL_RPATH ${own_folders})
@@ -67,10 +75,8 @@ if(SKBUILD)
     # A wheel has no links, so the file takes the name that is loaded. Each binary finds its modules in its own folder.
     set_target_properties(chorale_library PROPERTIES VERSION 0)
     install(TARGETS chorale_library LIBRARY DESTINATION chorale NAMELINK_SKIP)
-    if(TARGET chorale_bootstrap_pmix)
-        install(TARGETS chorale_bootstrap_pmix DESTINATION chorale)
-        install(TARGETS chorale_bootstrap_pmix DESTINATION chorale/lib/chorale)
-    endif()
+    install(TARGETS ${common_modules} DESTINATION chorale)
+    install(TARGETS ${common_modules} DESTINATION chorale/lib/chorale)
     if(TARGET chorale_libfabric)
         install(TARGETS chorale_libfabric DESTINATION chorale)
     endif()
@@ -97,9 +103,7 @@ install(FILES ${generated}/chorale.bash DESTINATION share/bash-completion/comple
 
 install(TARGETS chorale_library EXPORT chorale LIBRARY DESTINATION lib COMPONENT library NAMELINK_COMPONENT development
         FILE_SET HEADERS DESTINATION include COMPONENT development INCLUDES DESTINATION include)
-if(TARGET chorale_bootstrap_pmix)
-    install(TARGETS chorale_bootstrap_pmix DESTINATION lib/chorale COMPONENT library)
-endif()
+install(TARGETS ${common_modules} DESTINATION lib/chorale COMPONENT library)
 
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME development)
 include(CMakePackageConfigHelpers)

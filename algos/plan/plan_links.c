@@ -24,7 +24,7 @@ static enum status check_graph(const struct method_plan *plan, const struct carr
             "--wire=%s sends the difference from a link's last message, but the graph %s does not repeat within "
             "%d turns: use %s=one-peer-exponential",
             format, graph, LINKS_PERIOD_MOST, carrier->key);
-    if (!wire->is_unchecked && wire->codec->rounding != nullptr && plan->layout.nodes > 1)
+    if (!wire->is_unchecked && wire_format_has_rounding(wire) && plan->layout.nodes > 1)
         TRY(mixing_links_are_stable(carrier->mixing, sum_error_of(wire, 1).error, &is_stable));
     if (is_stable)
         return STATUS_OK;

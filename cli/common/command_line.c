@@ -12,6 +12,7 @@
 #include "cli/common/program.h"
 #include "cli/common/spelling.h"
 #include "cli/common/unknown.h"
+#include "comm/plugins/plugins.h"
 #include "sim/platform/platform.h"
 
 static enum status print_help_json(const char *head, const struct option *table)
@@ -219,6 +220,27 @@ static void drop_check_counts(const struct option *table, int *argc, char **word
     *argc = kept;
 }
 
+/* Load the plug-ins that the options name, and put their names in place of their paths. Recipes and checkpoints set their
+ * options later, so they load nothing. */
+static enum status load_plugins(struct option_values *values)
+{
+    struct text resolved = {};
+    enum status status = plugins_resolve("", &resolved);
+    for (size_t i = 0; status >= 0 && i < values->count; i++) {
+        const struct option *option = &values->table[i];
+        if (values->text[i] == nullptr || (option->type != OPTION_SPEC && strcmp(option->key, "wire") != 0))
+            continue;
+        text_clear(&resolved);
+        status = plugins_resolve(values->text[i], &resolved);
+        if (status >= 0) {
+            option_unset(values, option->key);
+            status = option_set(values, option->key, text_string(&resolved));
+        }
+    }
+    text_release(&resolved);
+    return status;
+}
+
 /* Name all faults at once, so that the next try can succeed. `strays` has room for argc words. */
 static enum status parse_words(struct option_values *values, int argc, char **words, char **rest, char **strays)
 {
@@ -230,9 +252,13 @@ static enum status parse_words(struct option_values *values, int argc, char **wo
     const bool takes_bare_method =
         !has_unknown && rest == nullptr && option_find(values->table, "allreduce") != nullptr;
     enum status status = option_parse(values, argc, words, has_unknown || takes_bare_method ? strays : rest);
-    if (status == STATUS_OK && takes_bare_method)
-        status = implied_method(values, words, strays);
     if (status < 0)
+        add_fault(&faults, status_message());
+    if (load_plugins(values) < 0) {
+        add_fault(&faults, status_message());
+        return refuse_faults(&faults);
+    }
+    if (status == STATUS_OK && takes_bare_method && implied_method(values, words, strays) < 0)
         add_fault(&faults, status_message());
     struct text names = {};
     const size_t wrong_names = add_wrong_names(values, &names);

@@ -7,6 +7,7 @@
 #include "algos/layout.h"
 #include "algos/spec.h"
 #include "comm/bootstrap/job.h"
+#include "comm/plugins/plugins.h"
 
 /* ---- a bare method ---- */
 
@@ -67,10 +68,11 @@ enum status implied_method(struct option_values *values, char **argv, char **wor
             STATUS_USAGE,
             "unexpected word \"%s\": --allreduce is given too: name all methods in one place, separated by commas",
             words[0]);
-    for (char **word = words; *word != nullptr; word++)
-        text_addf(&methods, "%s%s", word != words ? " " : "", *word);
     enum status status;
-    TRY_TO(done, text_check(&methods));
+    for (char **word = words; *word != nullptr; word++) {
+        text_add(&methods, word != words ? " " : "");
+        TRY_TO(done, plugins_resolve(*word, &methods));
+    }
     TRY_TO(done, check_methods(text_string(&methods)));
     TRY_TO(done, option_set(values, "allreduce", text_string(&methods)));
 done:

@@ -58,6 +58,7 @@ enum status wire_state_create(const struct wire_request *request, int rank, size
     struct wire_state *state = *out;
     const bool by_element = wire_format_by_element(format);
     state->format.codec = format->codec;
+    state->format.measured = format->measured;
     if (format->options.table != nullptr)
         TRY(option_values_copy(&state->format.options, &format->options));
     wire_format_canonical(format, &state->name);

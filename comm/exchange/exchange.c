@@ -161,9 +161,8 @@ static enum status open_library_wire(struct exchanges *exchanges)
     size_t largest = 0;
     if (request->device == nullptr)
         return fail(STATUS_REFUSED, "%s: MPI supports no wire format; remove --wire=", exchanges->name.data);
-    if (!wire_format_by_element(request->wire))
+    if (dtype_parse(request->wire->codec->name, &exchanges->half_type) < 0 || !dtype_is_half(exchanges->half_type))
         return fail(STATUS_REFUSED, "%s: NCCL can add no other wire format than f16 and bf16", exchanges->name.data);
-    TRY(dtype_parse(request->wire->codec->name, &exchanges->half_type));
     for (size_t b = 0; b < request->buckets; b++)
         if (request->bucket[b].count > largest)
             largest = request->bucket[b].count;

@@ -14,6 +14,7 @@
 #include "comm/control/control.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
+#include "comm/plugins/plugins.h"
 #include "comm/transport/transport.h"
 
 constexpr int MESSAGE_BYTES = 1024;
@@ -504,7 +505,7 @@ static enum status open_group(chorale_group *group, const chorale_options *optio
     if (!(options->deadline >= 0))
         return fail(STATUS_USAGE, "open: the deadline is negative or NaN: use seconds, or 0 for the default");
     if (options->wire != nullptr)
-        TRY(wire_format_parse(options->wire, &group->runner.wire));
+        TRY(plugins_parse_wire(options->wire, &group->runner.wire));
     TRY(queue_open(run_call, group, &group->queue));
     TRY(options->store != nullptr ? join_store(options->store, joining, &group->job)
                                   : join_launcher(joining, &group->job));

@@ -10,6 +10,7 @@
 #include "base/hash.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
+#include "comm/plugins/plugins.h"
 
 constexpr int WORKERS_MOST = 1024;
 
@@ -77,7 +78,7 @@ static enum status place_workers(chorale_method *method, const chorale_method_op
 static enum status create_plan(chorale_method *method, const char *text, const struct layout *layout, uint64_t seed)
 {
     struct spec spec;
-    TRY(spec_parse(text, &spec));
+    TRY(plugins_parse_spec(text, &spec));
     enum status status = spec_read_files(&spec, file_read_for_spec, nullptr);
     if (status >= 0)
         status = spec_resolve(&spec, method->can_predict);
@@ -119,7 +120,7 @@ static enum status list_fragments(chorale_method *method)
 static enum status plan_exchanges(chorale_method *method, const char *wire)
 {
     struct method_plan *plan = method->plan;
-    TRY(wire_format_parse(traffic_wire(&plan->spec, wire), &method->wire));
+    TRY(plugins_parse_wire(traffic_wire(&plan->spec, wire), &method->wire));
     TRY(plan_use_wire(plan, &method->wire));
     method->encoding =
         (struct encoding){wire_format_changes(&method->wire, DTYPE_F32) ? &method->wire : nullptr, DEFAULT_SEGMENT};

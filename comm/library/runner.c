@@ -13,6 +13,7 @@
 #include "algos/mixing/mixing.h"
 #include "algos/plan/spec_shape.h"
 #include "base/file.h"
+#include "comm/plugins/plugins.h"
 
 constexpr int ENTRIES_MOST = 128;
 constexpr size_t SCRATCH_MOST = (size_t)512 << 20;
@@ -112,7 +113,7 @@ static enum status parse_schedule(const struct call *call, struct spec *spec)
 {
     struct text text = {};
     if (kinds[call->kind].goal == GOAL_ALLREDUCE)
-        return spec_parse(call->spec, spec);
+        return plugins_parse_spec(call->spec, spec);
     text_add(&text, call->spec);
     if (call->kind == CALL_BROADCAST)
         text_addf(&text, "%croot=%d", strchr(call->spec, ':') != nullptr ? ',' : ':', call->root);
@@ -227,7 +228,7 @@ enum status runner_resolve(const struct runner *runner, const struct call *call,
     struct operand operand;
     enum status status;
     TRY(runner_shape(runner, call, &shape, &operand));
-    TRY_TO(done, spec_parse(shape->chosen != nullptr ? shape->chosen : call->spec, &spec));
+    TRY_TO(done, plugins_parse_spec(shape->chosen != nullptr ? shape->chosen : call->spec, &spec));
     spec_canonical(&spec, schedule);
     const bool has_peers = runner->layout->workers > 1;
     if (has_peers && operand.wire != nullptr)

@@ -28,6 +28,7 @@
 #include "comm/bootstrap/job.h"
 #include "comm/collective/comm.h"
 #include "comm/machine/idle.h"
+#include "comm/plugins/plugins.h"
 #include "comm/transport/transport.h"
 
 #define HOOK __attribute__((visibility("default")))
@@ -127,7 +128,7 @@ static enum status read_spec(void)
     const char *text = environment_variable("CHORALE_ALLREDUCE");
     if (text == nullptr)
         return fail(STATUS_USAGE, "not set: set this variable to an algorithm from `chorale list`");
-    TRY(spec_parse(text, &ours.spec));
+    TRY(plugins_parse_spec(text, &ours.spec));
     if (ours.spec.kind != SPEC_SCHEDULE || !spec_is_exact(&ours.spec))
         return fail(STATUS_REFUSED,
                     "%s: MPI_Allreduce needs an exact allreduce algorithm, such as ring or rhd; see "

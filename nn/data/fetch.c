@@ -31,15 +31,8 @@ static const struct {
 
 enum status fetch_folder(struct text *folder)
 {
-    const char *cache = getenv("XDG_CACHE_HOME"), *home = getenv("HOME");
-    if (cache != nullptr && cache[0] == '/')
-        text_add(folder, cache);
-    else if (home != nullptr && home[0] != '\0')
-        text_addf(folder, "%s/.cache", home);
-    else
-        return fail(STATUS_USAGE, "data fetch: neither XDG_CACHE_HOME nor HOME is set; pass --out=FOLDER");
-    text_add(folder, "/chorale/" FETCH_NAME);
-    return text_check(folder);
+    const enum status status = folder_of_cache(FETCH_NAME, folder);
+    return status == STATUS_USAGE ? fail(status, "data fetch: %s; pass --out=FOLDER", status_message()) : status;
 }
 
 void fetch_find(const char *installed, struct text *folder)

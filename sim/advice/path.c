@@ -95,15 +95,18 @@ static bool backend_can_send(const struct sim_train_request *training)
     return spec_library(spec) != nullptr || (is_inexact_method(spec) && !names_inner && has_dtype);
 }
 
-static bool has_feedback(const struct wire_format *wire)
+/* chorale train encodes only f16, bf16 and pages for a GPU. */
+static bool lacks_gpu_path(const struct wire_format *wire)
 {
-    return wire_format_changes(wire, DTYPE_F32) && wire_format_has_feedback(wire);
+    const bool is_half = !wire_format_changes(wire, DTYPE_F16) || !wire_format_changes(wire, DTYPE_BF16);
+    return wire_format_changes(wire, DTYPE_F32) && !is_half && !wire_format_has_pages(wire);
 }
 
 bool path_needs_host(bool is_method, const struct wire_format *wire)
 {
     const bool is_f16 = wire_format_changes(wire, DTYPE_F32) && !wire_format_changes(wire, DTYPE_F16);
-    return is_method || is_f16 || has_feedback(wire);
+    const bool is_plugin = wire_format_changes(wire, DTYPE_F32) && wire->codec->plugin != nullptr;
+    return is_method || is_f16 || is_plugin || lacks_gpu_path(wire);
 }
 
 struct path path_of_training(const struct path_request *request, const struct sim_train_request *training)
@@ -114,7 +117,7 @@ struct path path_of_training(const struct path_request *request, const struct si
         (needs_host || backend_can_send(training) ? path_through_host : path_of_schedules)(request, platform);
     if (path.staging == STAGING_VECTOR && !request->has_staging && backend_can_send(training))
         path = path_of_backend(request, platform);
-    if (path.staging == STAGING_SEGMENTS && has_feedback(training->network.wire)) {
+    if (path.staging == STAGING_SEGMENTS && lacks_gpu_path(training->network.wire)) {
         path = staged(request, platform, STAGING_VECTOR);
         path.obstacle = "chorale train cannot encode this wire format on a GPU: --staging=vector times a PyTorch "
                         "script, which can";

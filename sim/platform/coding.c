@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "algos/plugin.h"
 #include "base/names.h"
 
 constexpr double SLOWEST = 1.0; /* seconds per byte */
@@ -46,11 +47,22 @@ static struct coding_costs slowest_bundled(void)
     return most;
 }
 
+static struct coding_costs of_plugin(const struct plugin *plugin, struct coding_costs reference)
+{
+    const struct coding_costs own = of_passes(plugin->encode_ratio * reference.send_s_per_byte,
+                                              plugin->decode_ratio * reference.receive_s_per_byte);
+    const double other_work = reference.round_s_per_byte - reference.send_s_per_byte - reference.receive_s_per_byte;
+    return (struct coding_costs){own.send_s_per_byte, own.receive_s_per_byte,
+                                 own.round_s_per_byte + fmax(other_work, 0)};
+}
+
 static struct coding_costs on_host(const struct codings *codings, const struct codec *codec)
 {
     const struct coding *stated = find(codings->of, (size_t)codings->count, codec->name);
     if (stated != nullptr)
         return stated->costs;
+    if (codec->plugin != nullptr)
+        return of_plugin(codec->plugin, on_host(codings, codec->plugin->reference));
     if (codings->has_common)
         return of_passes(codings->common_s_per_byte, codings->common_s_per_byte);
     const struct coding *measured = find(bundled, BUNDLED, codec->name);
@@ -68,7 +80,9 @@ bool codings_use_kernel(const struct codings *codings, const struct wire_format 
 
 static bool is_on_gpu(const struct codings *codings, const struct wire_format *wire)
 {
-    return codings_use_kernel(codings, wire) || (codings->gpu_s_per_byte > 0 && wire_format_by_element(wire));
+    const bool is_converted =
+        codings->gpu_s_per_byte > 0 && wire_format_by_element(wire) && wire->codec->plugin == nullptr;
+    return codings_use_kernel(codings, wire) || is_converted;
 }
 
 double codings_network_s_per_byte(const struct codings *codings, const struct wire_format *wire)

@@ -8,6 +8,7 @@
 
 #include "algos/plan/traffic.h"
 #include "comm/library/sites/site_method.h"
+#include "comm/plugins/plugins.h"
 
 #define SUPPORTED "use local, diloco, gossip, diloco:inner=quorum or ad-psgd"
 
@@ -106,9 +107,9 @@ enum status site_open_plan(const chorale_site_options *options, struct site_meth
 {
     const struct supported *entry;
     struct spec spec;
-    TRY(spec_parse(options->method != nullptr ? options->method : "synchronous", &method->spec));
+    TRY(plugins_parse_spec(options->method != nullptr ? options->method : "synchronous", &method->spec));
     TRY(find_supported(&method->spec, &entry));
-    TRY(wire_format_parse(options->wire != nullptr ? options->wire : "f32", &method->wire));
+    TRY(plugins_parse_wire(options->wire != nullptr ? options->wire : "f32", &method->wire));
     TRY(spec_copy(&method->spec, &spec));
     enum status status = rewrite(method, entry, options->sites, &spec);
     if (status >= 0)

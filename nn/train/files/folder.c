@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "base/file.h"
+#include "comm/plugins/plugins.h"
 #include "nn/train/files/checkpoint.h"
 #include "nn/train/files/metrics.h"
 
@@ -133,7 +134,8 @@ enum status run_folder(const char *out, bool resume, struct text *folder, FILE *
 {
     *log = nullptr;
     TRY(out != nullptr ? named_folder(out, resume, folder) : fresh_folder(folder));
-    return open_log(text_string(folder), resume, log);
+    TRY(open_log(text_string(folder), resume, log));
+    return plugins_keep(text_string(folder));
 }
 
 /* A hung rank 0 still holds the lock, and could wake up and write. Replace the file, so that it writes to the old one. */
