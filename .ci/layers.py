@@ -50,7 +50,7 @@ LAYERS = [
     ["chorale.sweep"],
     ["chorale.torch", "chorale.plot", "chorale._program", "chorale._start"],
     ["chorale._autoload", "chorale.launch", "chorale.simulate", "chorale.__main__"],
-    ["chorale._preloaded"],
+    ["chorale._preloaded", "chorale._timed"],
 ]
 RANKS = {name: rank for rank, names in enumerate(LAYERS) for name in names}
 PACKAGE = "python/chorale"

@@ -12,6 +12,7 @@ sweep=("$python" "$root/python/chorale/_start.py" sweep "$results") # This needs
 setup=true
 for argument in "$@"; do
     case $argument in
+    --) break ;;
     --no-setup) setup=false ;;
     --help | --help=* | -h | --check-options) ! command -v "$python" >/dev/null || exec "${sweep[@]}" "$@" ;;
     esac

@@ -173,6 +173,9 @@ def check_commands(path, build):
         (folder / "build").mkdir()
         (folder / "build/release").symlink_to(build)
         (folder / "experiments/setup.sh").write_text("#!/bin/sh\n")  # tests/run.sh has run the real one.
+        for _, language, block in BLOCK.findall(path.read_text()):  # The reader saves these under the name in their first line.
+            if language == "c" and (saved := re.match(r"/\* (\w+\.c) \*/\n", block)):
+                (folder / saved[1]).write_text(block)
         for block in runnable:
             printed, error = bash(block, folder, "-e")
             yield block, error

@@ -194,7 +194,7 @@ class Manual(InBrowser):
         for query, pages in (
             ("fp16 allreduce", "training|methods"),
             ("imagenet directory", "training|data"),
-            ("custom model", "tutorial"),
+            ("custom model", "plugins"),
             ("run single test", "testing"),
             ("non power of two", "algorithms"),
         ):

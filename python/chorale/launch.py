@@ -18,6 +18,7 @@ from . import Error
 from ._bindings import _sites
 from ._common.errors import FAILED, WRONG_USAGE
 from ._training.context import _command, _settings
+from ._training.context._record import Recorder
 
 # One of these after the script's name gets a warning. --seed and --steps are left out, because
 # many scripts have such options of their own.
@@ -51,7 +52,7 @@ def _parser() -> _command.Parser:
         default=os.environ.get("CHORALE_METHOD") or None,
         metavar="NAME",
         help="training method from `chorale list`, one of powersgd, demo and sparseloco, or your "
-        "own in Python as `FILE.py[:OPTIONS]` (default: CHORALE_METHOD, or synchronous "
+        "own as `FILE.c[:OPTIONS]` or `FILE.py[:OPTIONS]` (default: CHORALE_METHOD, or synchronous "
         "training with the algorithm `auto`)",
     )
     parser.add_argument(
@@ -191,7 +192,7 @@ def _parse(argv: Optional[Sequence[str]]) -> argparse.Namespace:
     return options
 
 
-def _prepare(options: argparse.Namespace) -> Callable[[], None]:
+def _prepare(options: argparse.Namespace, record: Optional[Recorder]) -> Callable[[], None]:
     """Check the options and their files, and start a session. Return what runs the script."""
     _command.check_script(options, _OFTEN_MISPLACED_FLAGS)
     sites = _sites_of(options)
@@ -223,29 +224,29 @@ def _prepare(options: argparse.Namespace) -> Callable[[], None]:
     if _settings.python_file(method):
         _plugin.read(method)
     settings.stored_meetings()
-    session = _launcher.start(settings)
+    session = _launcher.start(settings, record)
     # A script may use chorale.torch after `import chorale` alone.
     from . import torch  # noqa: F401
 
     return functools.partial(_launcher.run, session, options.command, options.module)
 
 
-def _set_up(argv: Optional[Sequence[str]]) -> Callable[[], None]:
+def _set_up(argv: Optional[Sequence[str]], record: Optional[Recorder]) -> Callable[[], None]:
     """Raise an Error for a missing library too. No line of the script has run yet."""
     try:
-        return _prepare(_parse(argv))
+        return _prepare(_parse(argv), record)
     except OSError as error:
         raise Error(str(error)) from None
 
 
-def main(argv: Optional[Sequence[str]] = None) -> int:
+def main(argv: Optional[Sequence[str]] = None, record: Optional[Recorder] = None) -> int:
     """Return 2 for wrong options, and 1 if the method refuses the script.
 
     The script's own exceptions pass through.
     """
     code_of_error = WRONG_USAGE
     try:
-        run_script = _set_up(argv)
+        run_script = _set_up(argv, record)
         code_of_error = FAILED
         run_script()
     except Error as error:

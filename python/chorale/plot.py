@@ -236,7 +236,7 @@ def latex_text(found: list[Network], options: Values, wording: Wording) -> str:
     """A table loses its decimals if that saves a tabular. Its label follows the file's name."""
     texts: list[str] = []
     stem = os.path.splitext(os.path.basename(options.out))[0]
-    for pair in zip(*(tables.tables_of(found, decimals) for decimals in (1, 0))):
+    for pair in zip(*(tables.by_mode(found, decimals) for decimals in (1, 0))):
         versions = [renamed(table, wording) for table in pair]
         table = min(versions, key=lambda each: len(export.latex_parts(each, options.width)))
         label = f"{stem}-{len(texts) + 1}" if texts else stem
@@ -254,7 +254,7 @@ def table_text(paths: list[str], options: Values, wording: Wording) -> str:
         return export.csv(choice.networks, wording.of)
     if ending == export.LATEX_ENDING:
         return latex_text(choice.networks, options, wording)
-    found = [renamed(table, wording) for table in tables.tables_of(choice.networks, decimals=1)]
+    found = [renamed(table, wording) for table in tables.by_mode(choice.networks, decimals=1)]
     return "\n".join(export.markdown(captioned(table, wording)) for table in found)
 
 

@@ -73,10 +73,10 @@ const struct algorithm algorithm_reversed_ring = {
 C
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(reversed_ring)/' algos/catalogue.def
 
-# Each C block of the tutorial names its file in its first line. All files and catalogue lines go in first, to save builds.
-awk '/^```/ { code = $0 == "```c"; file = ""; next } code && !file { file = $2 } code { print >file }' docs/tutorial.md
-manual=$(awk '/^<!-- needs: a rebuild/ { code = 1; getline; next } /^```/ { code = 0 } code' docs/tutorial.md)
-adding='catalogue[.]def|^cp '
+# Each C block of the two pages names its file in its first line. All files and catalogue lines go in first, to save builds.
+awk '/^```/ { code = $0 == "```c"; file = ""; next } code && !file { file = $2 } code { print >file }' docs/tutorial.md docs/plugins.md
+manual=$(awk '/^<!-- needs: a rebuild/ { code = 1; getline; next } /^```/ { code = 0 } code' docs/plugins.md)
+adding='(catalogue|codec)[.]def|^cp '
 bash -ec "$(grep -E "$adding" <<<"$manual")"
 cp examples/plugins/collect.c algos/algorithms/
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(collect)/' algos/catalogue.def

@@ -40,6 +40,7 @@ VALUES = {
     "name": "other",
     "results": "others",
     "keep": None,
+    "latency": "3ms",
     "allow-fallbacks": None,
     "retry": None,
     "steps": "5",
@@ -164,7 +165,7 @@ class EveryOption(unittest.TestCase):
             stack.enter_context(patch)
 
     def test_no_option_is_left_out(self):
-        self.assertEqual({*VALUES, "dry-run", "recompute"}, set(options.COMMAND.options))
+        self.assertEqual({*VALUES, "dry-run", "recompute", "plugin"}, set(options.COMMAND.options))
 
     def test_each_option_acts_or_is_warned_about(self):
         for mode in modes.BY_NAME:

@@ -113,6 +113,22 @@ by_sbatch() {
         [[ -z $(find "$results/sbatch" -name chorale) ]]
 }
 
+# The jobs use the plug-in as it was when they were submitted, and the login node simulates the profile that they measure.
+script_and_plug_in() {
+    cp "$root/algos/algorithms/ring.c" mine.c
+    local submit=("$program" sweep "--results=$results" --name=script --launcher=slurm '--gpus=2,4' --gpus-per-node=2 ./mine.c
+                  --steps=2 --timing-skip=1 --threads=1 --cell-seconds=0)
+    local script=(-- "$root/examples/pytorch/language_model.py" text.txt '--max_iters={steps}')
+    seq 40000 >text.txt
+    export XDG_CACHE_HOME=$folder/cache
+    on_login "${submit[@]}" "${script[@]}" && mv mine.c submitted.c && rm -r cache/chorale && patiently queue_has 0 || return 1
+    mv submitted.c mine.c
+    on_login "${submit[@]}" --wait "${script[@]}" && ! grep -q 'submitted job' out &&
+        table script "{row['status'] for row in rows} == {'ok'} and {(row['mode'], row['allreduce'][:4], row['library_network'])
+            for row in rows if row['workers'] == '4'} == {('measured', 'ddp', 'gloo'), ('measured', 'mine', ''),
+            ('simulated', 'ddp', ''), ('simulated', 'mine', '')} and max(len(row['hosts'].split()) for row in rows) == 2"
+}
+
 has_open_mpi() {
     [[ $(mpirun --version 2>&1) == *'Open MPI'* && -r ${program%/*}/chorale-bootstrap-pmix.so &&
         -r ${program%/*}/chorale-external-openmpi.so ]]
@@ -277,7 +293,7 @@ gpus_unfit() {
     ! on_login "${submit[@]}" && grep -q 'a node has fewer GPUs than its 2 workers: ' out
 }
 
-[[ ${#checks[@]} -gt 0 ]] || checks=(no_launcher too_few_nodes not_shared by_srun by_sbatch by_mpirun held_back slow_network
+[[ ${#checks[@]} -gt 0 ]] || checks=(no_launcher too_few_nodes not_shared by_srun by_sbatch by_mpirun held_back slow_network script_and_plug_in
                                      gpus_unfit gpus_by_sbatch gpus_in_total gpus_per_node gpus_by_gres lost_node)
 for name in "${checks[@]}"; do
     if [[ $name == gpus_* && ! -r $fake/chorale-external-nccl.so ]]; then
@@ -286,6 +302,10 @@ for name in "${checks[@]}"; do
     fi
     if [[ $name == slow_network && ! -d ${program%/*}/tests/limited ]]; then
         printf 'skipped: slow network: the mock of libfabric is not built\n'
+        continue
+    fi
+    if [[ $name == script_and_plug_in ]] && ! "$root/experiments/python.sh" torch >/dev/null; then
+        printf 'skipped: script and plug in: no Python has torch\n'
         continue
     fi
     if [[ $name == by_mpirun ]] && ! has_open_mpi; then

@@ -7,7 +7,7 @@ import re
 import statistics
 from typing import Dict, List, NamedTuple, Optional, Sequence
 
-from ._run import Parameter, Pass, Run
+from ._run import Parameter, Pass
 
 BACKWARD_SHARE = 2 / 3  # of a pass that was not measured
 _NAME_BYTES = 63  # the limit of struct profile_layer
@@ -28,10 +28,9 @@ def _ready_shares(passes: Sequence[Pass], tensors: Dict[int, Parameter]) -> Dict
     return ready
 
 
-def _layers(run: Run) -> List[_Layer]:
+def _layers(tensors: Dict[int, Parameter], passes: Sequence[Pass]) -> List[_Layer]:
     """Return the tensors in the order of their gradients, or nothing if no gradient was seen."""
-    tensors = run.tensors
-    ready = _ready_shares([each for each in run.warm_passes() if each.seconds > 0], tensors)
+    ready = _ready_shares([each for each in passes if each.seconds > 0], tensors)
     if not ready:
         return []
     layers = []
@@ -70,18 +69,23 @@ def _lines_without_layers(seconds: float) -> List[str]:
     ]
 
 
-def text(run: Run, seconds: float, measured_on: Optional[str]) -> str:
+def text(
+    tensors: Dict[int, Parameter],
+    passes: Sequence[Pass],
+    seconds: float,
+    measured_on: Optional[str],
+) -> str:
     """Describe a pass of `seconds`. `measured_on` is torch's type of device, or None for --pass."""
     source = "given" if measured_on is None else f"measured on {measured_on}"
     # A given pass describes the device that the user plans for, and not this machine's.
     kind = "cpu" if measured_on == "cpu" else "gpu"
     lines = [
-        f"model script parameters={run.parameters} batch=0",
+        f"model script parameters={sum(each.elements for each in tensors.values())} batch=0",
         f"device a pass of {1e3 * seconds:g} ms ({source})",
         f"kind {kind}",
         "buckets ddp",
     ]
-    layers = _layers(run)
+    layers = _layers(tensors, passes)
     if layers:
         lines += _layer_lines(layers, seconds)
     else:

@@ -208,7 +208,9 @@ class Report:
         self._warn()
         if options.profile_out and profiled and timing.pass_seconds:
             measured_on = None if options.pass_seconds else profiled.first.device
-            profile = _profile.text(profiled, timing.pass_seconds, measured_on)
+            profile = _profile.text(
+                profiled.tensors, profiled.warm_passes(), timing.pass_seconds, measured_on
+            )
             self._files.write(options.profile_out, profile)
         if options.figure:
             self._write_figure(options.figure, title)

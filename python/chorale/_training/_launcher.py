@@ -20,6 +20,7 @@ from typing import Sequence
 from .. import Error, PeerLost, Timeout
 from . import _session
 from ._session import Session
+from .context._context import load_wire
 from .context._record import Recorder
 from .context._settings import Settings
 from .patches import _install
@@ -30,6 +31,7 @@ def start(settings: Settings, record: Recorder | None = None) -> Session:
     assert settings.method
     session = _session.start(settings, record)
     _install.for_launcher(session, settings.method)
+    load_wire(settings.chosen_wire())
     return session
 
 

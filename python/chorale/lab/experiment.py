@@ -300,12 +300,13 @@ class Experiment:
 
         # Only the program reads values with units or ranges. So a first pass finds the program,
         # and a second one reads all values.
-        self.args = self.command.parse(self.typed, lenient=True)
+        resolved = self._with_plugins(self.typed)
+        self.args = self.command.parse(resolved, lenient=True)
         self.program = self.find_program()
         # This hash is part of every key of cached(), so another program reuses no result.
         self.build = hashlib.sha256(self.program.read_bytes()).hexdigest()
         options.use_program(str(self.program))
-        self.args = self.command.parse(self.typed)
+        self.args = self.command.parse(resolved)
 
         self.out = self.place().resolve()
         self.out.mkdir(parents=True, exist_ok=True)
@@ -338,6 +339,10 @@ class Experiment:
             advise=self._advice,
             missing=self._missing,
         )
+
+    def _with_plugins(self, arguments: list[str]) -> list[str]:
+        """Return the arguments with the names of the plug-ins in place of their files."""
+        return arguments
 
     def _advice(self, _key: str) -> str | None:
         """Return the fix for an unknown option, if the script knows one."""

@@ -202,11 +202,26 @@ def _title(page: Page, panel: Panel) -> str:
     return title.replace(" %", f"{NO_BREAK_SPACE}%")
 
 
-def _facts(panel: Panel) -> str:
+def _own_workload(panel: Panel, panels: Sequence[Panel]) -> list[str]:
+    """Return the phrases of the workload that another panel of the same mode lacks."""
+    network = panel.network
+    others = [
+        each.network.workload.split(", ") for each in panels if each.network.mode == network.mode
+    ]
+    return [
+        phrase
+        for phrase in network.workload.split(", ")
+        if not all(phrase in other for other in others)
+    ]
+
+
+def _facts(panel: Panel, panels: Sequence[Panel]) -> str:
     network = panel.network
     where = network.where if panel.band else ""
     layout = layouts.phrase(network.cells, _worker_noun(network))
-    return ", ".join(filter(None, [where, layout, network.assumptions]))
+    return ", ".join(
+        filter(None, [*_own_workload(panel, panels), where, layout, network.assumptions])
+    )
 
 
 def _draw_panel(
@@ -224,15 +239,17 @@ def _draw_panel(
         return wrapped(text, width, *font).count("\n") + 1
 
     if page.wording.is_bare:
-        page.wording.omitted.append("; ".join(filter(None, [_title(page, panel), _facts(panel)])))
+        page.wording.omitted.append(
+            "; ".join(filter(None, [_title(page, panel), _facts(panel, panels)]))
+        )
         name = page.wording.of(panel.name) if len(panels) > 1 else ""
         top = page.paragraph(left, top, width, name, TITLE_POINTS, "bold")
     else:
         page.paragraph(left, top, width, _title(page, panel), TITLE_POINTS, "bold")
         title_lines = max(lines(_title(page, each), TITLE_POINTS, "bold") for each in panels)
         top += title_lines * TITLE_POINTS * LEADING
-        page.paragraph(left, top, width, _facts(panel), color=QUIET)
-        top += max(lines(_facts(each)) for each in panels) * SMALL * LEADING
+        page.paragraph(left, top, width, _facts(panel, panels), color=QUIET)
+        top += max(lines(_facts(each, panels)) for each in panels) * SMALL * LEADING
 
     y_label = "parallel efficiency" if page.wording.is_bare else ""  # Otherwise the title says it.
     axes, bottom = page.chart(left, top, width, "", panel.x_label, CHART_INCHES, y_label)
@@ -250,12 +267,14 @@ def _draw_panel(
     return bottom
 
 
-def _subtitle(shown: Sequence[Network]) -> str:
-    def settings(network: Network) -> str:
-        phrases = [f"{network.mode}: {network.workload}", exchange_settings(network.cells)]
-        return "; ".join(filter(None, phrases))
+def _subtitle(panels: Sequence[Panel]) -> str:
+    def settings(panel: Panel) -> str:
+        network, own = panel.network, _own_workload(panel, panels)
+        shared = ", ".join(each for each in network.workload.split(", ") if each not in own)
+        workload = ": ".join(filter(None, [network.mode, shared]))
+        return "; ".join(filter(None, [workload, exchange_settings(network.cells)]))
 
-    text = "; ".join(dict.fromkeys(map(settings, shown)))
+    text = "; ".join(dict.fromkeys(map(settings, panels)))
     return f"{text[0].upper()}{text[1:]}."
 
 
@@ -289,7 +308,7 @@ def draw(
     """Return the figure. Its title names the modes, because a figure travels without its text."""
     shown = [panel.network for panel in panels]
     modes = " and ".join(dict.fromkeys(network.mode for network in shown))
-    top = page.heading(f"{modes} parallel efficiency".capitalize(), _subtitle(shown))
+    top = page.heading(f"{modes} parallel efficiency".capitalize(), _subtitle(panels))
     by_workers = sorted(_cells_of(panels), key=lambda cell: cell.workers)
     last_cells = {cell.spec: cell for cell in by_workers}
     exact_first = sorted(last_cells.values(), key=_legend_position)

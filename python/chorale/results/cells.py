@@ -13,7 +13,8 @@ from chorale.results import released, runs
 Row = Dict[str, str]
 
 CONTROL = "none"  # This algorithm exchanges nothing.
-LIBRARIES = ("nccl", "mpi")
+SCRIPTS_BACKEND = "ddp"  # A script's own exchange, by Gloo or NCCL.
+LIBRARIES = ("nccl", "mpi", SCRIPTS_BACKEND)
 NEARLY_EXACT_WIRES = ("", "f32", "f16", "bf16")  # beside formats with a few bits
 MEETINGS = "meetings"  # the column gossip_over of an asynchronous method
 # The relative error of a simulated time of communication, for rows that do not record it.
@@ -174,6 +175,8 @@ class Cell:
     def label(self) -> str:
         if self.control:
             return f"{self.spec} (no communication)"
+        if self.spec == SCRIPTS_BACKEND and self.row["library_network"]:
+            return f"{self.spec} ({self.row['library_network']})"
         name = f"{self.spec_with_defaults} *" if self.inexact else self.spec
         return name if self.trainable else f"{name} (cannot train)"
 

@@ -12,9 +12,10 @@ import os
 import re
 from typing import Any, Collection, Hashable, Iterable, NamedTuple
 
+from chorale._common import plugins
 from chorale._common.errors import Failure
 from chorale._common.text import plural
-from chorale.results import baselines, keys, layouts, runs
+from chorale.results import baselines, keys, layouts, released, runs
 from chorale.results.cells import CONTROL, MARKS, Cell, Row, exchange_settings, library_of
 from chorale.results.places import Place, ranked
 
@@ -231,6 +232,8 @@ class Network:
     def _batch_phrase(self) -> str:
         first = self.cells[0]
         batch = int(first.row["batch"])
+        if batch == 1 and "script" in settings_of(first.row):  # The script has its own.
+            return ""
         if self.strong:
             return f"global batch {batch * first.workers}"
         return f"batch {batch} per worker"
@@ -423,14 +426,30 @@ def group(rows: Iterable[Row], name: str = "", latest_keys: Collection[str] = ()
     return sorted(found, key=lambda network: ORDER.index(network.mode))
 
 
+def _without_earlier_plugins(rows: list[Row], latest_keys: Collection[str]) -> list[Row]:
+    """An edited plug-in replaces its earlier versions, unless the latest sweep has used them too."""
+
+    def plugins_of(key: str) -> set[str]:
+        parts = {"spec": key.partition(" ")[0], **released.settings_of(key)}
+        named = (parts.get(part, "") for part in ("spec", "wire", f"{keys.ENTRY_PREFIX}wire"))
+        return {found[0] for text in named for found in plugins.NAME.finditer(text)}
+
+    def by_stem(of_keys: Iterable[str]) -> dict[str, str]:
+        return {name.partition("@")[0]: name for key in of_keys for name in plugins_of(key)}
+
+    used = {name for key in latest_keys for name in plugins_of(key)}
+    newest = {**by_stem(row["key"] for row in rows), **by_stem(latest_keys)}
+    return [row for row in rows if plugins_of(row["key"]) <= {*used, *newest.values()}]
+
+
 def current_rows(table: str) -> list[Row]:
     """Like rows_of(), but the result may be empty.
 
     A sweep with another release, platform or node layout replaces an earlier network only if it
     repeats all of its cells. Otherwise the remaining cells would be ranked without their rivals.
     """
-    rows: list[Row] = runs.load(table)
     notes = runs.provenance(table)
+    rows = _without_earlier_plugins(runs.load(table), notes.get("keys", ()))
     latest = set(map(id, runs.chosen(rows, notes)))
     kept = set(latest)
     for cells in _comparable(rows):

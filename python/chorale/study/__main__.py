@@ -18,7 +18,9 @@ import shutil
 import tempfile
 from typing import Iterable
 
+from chorale._common import plugins
 from chorale._common.errors import Failure
+from chorale._places import PROGRAM
 from chorale.lab.experiment import digest
 from chorale.lab.options import Option, Values, plain, platform_notes
 from chorale.lab.tables import Row, Rows, markdown
@@ -32,6 +34,7 @@ from chorale.study.tuning import first_setting
 
 # These options change no training. All others that the user gives decide the default folder.
 PRESENTATION = ("baseline", "dry-run", "json", "jobs", "program", "same-time")
+WITH_PLUGINS = ("allreduce", "entry", "baseline", "wire", "vary", "tune")
 FOLDER_DIGITS = 8  # of the hash in the default folder's name
 
 
@@ -62,6 +65,14 @@ class Command(Study):
     def source(cls) -> pathlib.Path:
         """Return the package, after which the log of a study is named."""
         return pathlib.Path(__file__).resolve().parent
+
+    def _with_plugins(self, arguments: list[str]) -> list[str]:
+        pairs, words = self.command.split(arguments)
+        texts = [text for key, text in pairs if key in WITH_PLUGINS]
+        if not is_script(words):
+            texts += [word.partition("=")[2] for word in words if word.startswith("--wire=")]
+            texts += [text for flag, text in zip(words, words[1:]) if flag == "--wire"]
+        return plugins.adopt(dict(pairs).get("program") or PROGRAM, arguments, texts)
 
     def _advice(self, key: str) -> str | None:
         if key in SET_BY_STUDY:

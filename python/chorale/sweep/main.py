@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import shlex
 import shutil
@@ -10,7 +11,7 @@ import signal
 import sys
 import tempfile
 import types
-from typing import Any, Iterator, Sequence
+from typing import Any, Callable, Iterator, Sequence
 
 from chorale._common.errors import FAILED, Failure, Interrupted
 from chorale._common.machine import CORES
@@ -19,8 +20,8 @@ from chorale.lab.options import Values, platform_notes
 from chorale.results import released, runs
 from chorale.results.text.ranking import printable
 
-from .command_line import modes
-from .command_line.options import check_choices, parse, whole_command
+from .command_line import modes, workloads
+from .command_line.options import check_choices, parse, whole_command, with_plugins
 from .grid import entries, origin, own_gpu, plan, resolve, unused
 from .grid.cells import Cell, Row
 from .grid.settings import Settings
@@ -76,8 +77,8 @@ def _note_assumptions(settings: Settings) -> None:
             log(text)
 
 
-def _sweep(options: Values, argv: Sequence[str]) -> int:
-    """Do what the options ask for, and return the exit code."""
+def _sweep(options: Values, argv: Sequence[str], reports: bool = True) -> int:
+    """Run one workload of the typed command `argv`, and return the exit code."""
     check_choices(options)
     job = Job.load(options["job"]) if options["job"] else None
     folder = job.folder if job else os.path.abspath(options["out"])
@@ -90,7 +91,7 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     starts_workers = any(mode.starts_workers for mode in modes.of_options(options))
     cluster = Cluster(options) if starts_workers and options["launcher"] != "local" else None
     counts = plan.counts_of(options, cluster)
-    most_training = max(counts.get(modes.MEASURED) or [1])
+    most_training = max(counts.get(modes.named("measured", options)) or [1])
     threads = options["threads"] or max(1, CORES // most_training)
     resolve.fit_to_cells(options, {entry.spec for entry in rivals}, counts)
     hosts = resolve.emulation(options)
@@ -101,11 +102,19 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
         _note_assumptions(settings)
         work = Work(settings, table)
         if job:
-            return in_job.run_job(work, job_plan.cells_of(job), job)
-        return _carry_out(work, plan.cells_of(settings, counts), argv, folder)
+            return in_job.run_job(work, job_plan.cells_of(job, options), job)
+        return _carry_out(work, plan.cells_of(settings, counts), argv, folder, reports)
 
 
-def _carry_out(work: Work, planned: Sequence[Cell], argv: Sequence[str], folder: str) -> int:
+def _can_run(settings: Settings, planned: Sequence[Cell]) -> list[Cell]:
+    """A script is simulated only once a worker has measured its profile."""
+    has_profile = os.path.exists(settings.profile.path)
+    return [cell for cell in planned if has_profile or cell.mode.starts_workers]
+
+
+def _carry_out(
+    work: Work, planned: Sequence[Cell], argv: Sequence[str], folder: str, reports: bool
+) -> int:
     settings = work.settings
     for text in unused.warnings(settings, planned, argv):
         log(text)
@@ -115,15 +124,16 @@ def _carry_out(work: Work, planned: Sequence[Cell], argv: Sequence[str], folder:
         log("warning: the rows of releases before 0.8.0 stay in the table, but --keep reuses none")
     if settings.cluster:
         preflight.check_nodes(settings, planned)
-    batch = login.jobs_of(settings, argv, folder)
+    batch = login.jobs_of(settings, settings.options["argv"], folder)
     if settings.options["dry-run"]:
         work.kinds = batch.kinds() if batch else None
-        dry_run.show(work, work.missing(planned), batch, folder)
+        dry_run.show(work, work.missing(_can_run(settings, planned)), batch, folder)
         return 0
-    reporter = Reporter(settings.folder)
+    reporter = Reporter(settings.folder, is_silent=not reports)
     code = _run_cells(work, planned, batch, argv, reporter)
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     _ignore_signals()  # The remaining work takes only seconds.
+    reporter.is_silent &= code < SIGNAL_EXIT_BASE  # No further workload will report.
     has_succeeded = _report(work, planned, batch, argv, reporter)
     for number, handler in handlers.items():  # --recompute may have further commands.
         signal.signal(number, handler)
@@ -150,19 +160,26 @@ def _run_cells(
         record()
         reporter.show_simulations(only_table)
 
+    settings = work.settings
+    last = [cell for cell in planned if settings.script and not cell.mode.starts_workers]
+    first = [cell for cell in planned if cell not in last]
+    code = 0
     try:
         if batch:
-            return login.run_by_jobs(work, planned, batch, record)
-        preflight.check_allocation(work, planned)
-        record()  # A sweep that is killed cannot say later what it had planned.
-        Runner(work, planned, recorder.add).run(show_simulations)
+            code = login.run_by_jobs(work, first, batch, record)
+        else:
+            preflight.check_allocation(work, first)
+            record()  # A sweep that is killed cannot say later what it had planned.
+            Runner(work, first, recorder.add).run(show_simulations)
+        if simulated := _can_run(settings, last):
+            Runner(work, simulated, recorder.add).run()
     except Interrupted as stop:
         log("interrupted: run the same command to resume")
         return SIGNAL_EXIT_BASE + stop.number
     except Failure as error:
         log(str(error))
         return FAILED
-    return 0
+    return code
 
 
 def _report(
@@ -196,15 +213,14 @@ def _report(
     return reporter.finish() and not failed_by_reason
 
 
-def _recompute(options: Values) -> int:
-    """Run the commands of another folder. Only an interrupt or an error of the sweep stops them."""
-    os.environ.pop("CHORALE_CONNECTIONS", None)  # The stored commands have their own value.
-    commands = [(parse(argv), argv) for argv in history.commands_of(options)]
+def _in_turn(sweeps: Sequence[tuple[str, Callable[[], int]]]) -> int:
+    """Announce and run each sweep. Only an interrupt or an error of a sweep itself stops them."""
     environment = dict(os.environ)
     worst_code = 0
-    for number, (its_options, argv) in enumerate(commands, 1):
-        log(printable(f"command {number} of {len(commands)}: {shlex.join(whole_command(argv))}"))
-        worst_code = max(worst_code, _sweep(its_options, argv))
+    for title, run in sweeps:
+        if title:
+            log(printable(title))
+        worst_code = max(worst_code, run())
         if worst_code > SIGNAL_EXIT_BASE:
             break
         os.environ.clear()  # A sweep adapts it to its launcher and to its copy of the program.
@@ -212,9 +228,31 @@ def _recompute(options: Values) -> int:
     return worst_code
 
 
+def _all_workloads(parsed: Sequence[Values], argv: Sequence[str]) -> int:
+    """The last workload reports on the whole folder."""
+    sweeps = []
+    for number, options in enumerate(parsed, 1):
+        title = f"workload {number} of {len(parsed)}: {workloads.title(options, parsed)}"
+        run = functools.partial(_sweep, options, argv, reports=number == len(parsed))
+        sweeps.append((title if len(parsed) > 1 else "", run))
+    return _in_turn(sweeps)
+
+
+def _recompute(parsed: Sequence[Values]) -> int:
+    """Run the commands of another folder."""
+    os.environ.pop("CHORALE_CONNECTIONS", None)  # The stored commands have their own value.
+    commands = [argv for options in parsed for argv in history.commands_of(options)]
+    sweeps = []
+    for number, argv in enumerate(commands, 1):
+        title = f"command {number} of {len(commands)}: {shlex.join(whole_command(argv))}"
+        sweeps.append((title, functools.partial(_sweep, parse(argv), argv)))
+    return _in_turn(sweeps)
+
+
 def main() -> int:
     argv = sys.argv[1:]
-    options = parse(argv)
+    parsed = list(map(parse, workloads.split(with_plugins(argv))))
+    options = parsed[0]
     if options["check-options"]:
         return 0
     if not os.access(origin.BUILT, os.X_OK):
@@ -225,7 +263,7 @@ def main() -> int:
         if not is_under_nohup:
             signal.signal(number, _interrupt)
     try:
-        return _sweep(options, argv) if options["recompute"] is None else _recompute(options)
+        return _all_workloads(parsed, argv) if options["recompute"] is None else _recompute(parsed)
     except Interrupted as stop:
         log("interrupted before the first configuration: run the same command again")
         return SIGNAL_EXIT_BASE + stop.number

@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any, Sequence
 
 from chorale._common import program
@@ -18,6 +19,7 @@ from chorale._common.errors import WRONG_USAGE, Failure, Refused
 from chorale._common.nodes import node_sizes
 
 CLEAR_LINE = "\r\033[K"
+LAUNCHERS = ("chorale:", "chorale-worker", "hosts.sh:", "srun:")
 
 
 class Local:
@@ -90,13 +92,30 @@ def check(done: subprocess.CompletedProcess[str]) -> str:
     return program.check(done)
 
 
-def result_of(command: Sequence[str], log_path: str) -> dict[str, Any]:
-    """Run a cell's command on this host, and return the JSON that it prints. Raises Failure."""
+def script_failure(done: subprocess.CompletedProcess[str], log_path: str) -> Failure:
+    """A script's own exit code of 2 is no refusal, which a later sweep would not repeat."""
+    lines = [line for line in done.stderr.splitlines() if line.strip()]
+    for line in lines:
+        speaker, _, message = line.partition(": ")
+        if speaker == "chorale.launch" and not message.startswith("warning"):
+            return (Refused if done.returncode == WRONG_USAGE else Failure)(message)
+    # The launchers and chorale's banner surround the script's own last words.
+    own = [line for line in lines if not line.startswith(LAUNCHERS)] or lines or ["no message"]
+    return Failure(f"{own[-1].strip()} ({log_path})")
+
+
+def result_of(command: Sequence[str], log_path: str, out: str | None = None) -> dict[str, Any]:
+    """Run a cell's command on this host, and return the JSON that it prints. Raises Failure.
+
+    A script prints what it likes, so its JSON is the summary.json in the folder `out`.
+    """
     done = run_cell(command, log_path)
     if done.returncode < 0:
         signal_name = signal.Signals(-done.returncode).name
         raise Failure(f"chorale was ended by {signal_name} ({log_path})")
-    output = check(done)
+    if out and done.returncode != 0:
+        raise script_failure(done, log_path)
+    output = Path(out, "summary.json").read_text(encoding="utf-8") if out else check(done)
     try:
         result: dict[str, Any] = json.loads(output)
     except ValueError as error:

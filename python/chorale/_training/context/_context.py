@@ -32,6 +32,12 @@ def _facts_of(spec: str, workers: int, wire: str | None = None) -> Any:
         return loop.facts
 
 
+def load_wire(wire: str | None) -> None:
+    """Load a format's plug-in before the script can change the folder. Raises Error."""
+    if wire and wire.partition(":")[0].strip().endswith((".c", ".so")):
+        _facts_of("one-shot", 1, wire)
+
+
 def allreduce_of(spec: str, workers: int, wire: str | None = None) -> str | None:
     """Return the schedule of plain synchronous training, or None for any other method.
 

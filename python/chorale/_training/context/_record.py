@@ -4,7 +4,7 @@ A pass is a worker's own time per step: forward, backward and the optimizer's up
 A training is one optimizer with its method, and a run is all trainings of one script.
 
 A real worker has the Recorder of this module, which only lists its waits. A simulated worker has
-the subclass in _simulate/_recorder.py.
+the subclass in _simulate/_recorder.py, and a sweep's worker that in _timed.py.
 """
 
 from __future__ import annotations
@@ -142,6 +142,9 @@ class Recorder:
 
     def end_step(self, steps: int | None = None) -> None:
         """The method's work is done. An asynchronous run passes its own count of `steps`."""
+
+    def stepped(self, optimizer: object) -> None:
+        """Under a launcher, the step() of a training's optimizer is about to return."""
 
     def call(self, call: Call) -> None:
         """The worker makes a collective call, besides the exchanges of the catalogue's method."""

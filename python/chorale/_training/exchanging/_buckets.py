@@ -168,7 +168,13 @@ class BucketHook:
         self._add_route(route)
         chosen = specs.parse(self._claim.wire or "f32")[0]
         used = specs.parse(route.wire or "")[0]
-        if chosen not in ("f32", used) and self._group.size > 1 and fix not in self._advised:
+        is_applied = used != "f32" and used == _traffic.format_name(self._group)
+        if (
+            chosen not in ("f32", used)
+            and not is_applied
+            and self._group.size > 1
+            and fix not in self._advised
+        ):
             self._advised.add(fix)
             self._context.warn(
                 f"wire={self._claim.wire} does not apply to {obstacle}, so they are "

@@ -32,6 +32,7 @@ import chorale
 from ... import Error
 from ..._backend._calls import after_reducer
 from ..._bindings import _traffic
+from ..._common import plugins
 from ..context import _host
 from ..context._background import End
 from ..context._claims import parameters_of
@@ -73,8 +74,11 @@ loaded: weakref.WeakKeyDictionary[Optimizer, dict[int, Residual]] = weakref.Weak
 
 
 def holds_back_updates(wire: str) -> bool:
-    """The residual of int8 is only the rounding of one exchange, which a resume may drop."""
-    return wire.startswith(("top-k", "random-k", "sign"))
+    """The residual of int8 is only the rounding of one exchange, which a resume may drop.
+
+    That of a plug-in may be anything.
+    """
+    return wire.startswith(("top-k", "random-k", "sign")) or plugins.NAME.match(wire) is not None
 
 
 def _is_finite(flat: Tensor) -> bool:

@@ -63,6 +63,8 @@ def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: An
     else:
         result = training.step(call=update, closure=closure)
     takeover.check_update(optimizer, training)
+    if training is not None:
+        training.context.record.stepped(optimizer)
     return result
 
 

@@ -56,7 +56,9 @@ def caption_of(table: Table) -> str:
     assumptions = [f"{each.where or each.mode}: {each.own_assumptions}" for each in assuming]
     marks = [f"{mark} {MARKS_IN_PAPER[mark]}" for mark in networks.marks_of(table.networks)]
     error = [ERROR_IN_PAPER] if table.columns[-1].head == ERROR_HEAD else []
-    return " ".join(f"{sentence}." for sentence in [table.caption, *assumptions, *error, *marks])
+    return " ".join(
+        f"{sentence}." for sentence in dict.fromkeys([table.caption, *assumptions, *error, *marks])
+    )
 
 
 def _latex_spelling(character: str) -> str:

@@ -74,11 +74,15 @@ def _error_columns(group: str, cells: list[Cell | None]) -> list[Column]:
 
 
 def table_of(
-    alike: list[Network], caption: str = "", decimals: int = 0, only_largest: bool = False
+    alike: list[Network],
+    caption: str = "",
+    decimals: int = 0,
+    only_largest: bool = False,
+    workloads: Sequence[str] = (),
 ) -> Table:
     """The last network orders the rows, and gets its largest count's rounding errors.
 
-    A single network also gets that count's step times.
+    A single network also gets that count's step times. `workloads` has a heading for each network.
     """
     labels: dict[str, str] = {}
     for network in reversed(alike):
@@ -86,8 +90,8 @@ def table_of(
             labels.setdefault(spec, label)
     specs = list(labels)
     columns = [Column(*CORNER, list(labels.values()))]
-    for network in alike:
-        group = ", ".join(filter(None, [network.where, network.layout]))
+    for network, workload in itertools.zip_longest(alike, workloads):
+        group = ", ".join(filter(None, [workload, network.where, network.layout]))
         counts = [max(network.rankings)] if only_largest else list(network.rankings)
         for count in counts:
             fields = [_efficiency_text(cell, decimals) for cell in cells_at(network, count, specs)]
@@ -113,6 +117,29 @@ def tables_of(found: Sequence[Network], decimals: int = 0) -> list[Table]:
         caption = f"{MODE_TITLES.get(first.mode, first.mode.capitalize())}: {workload}"
         tables.append(table_of(alike, caption, decimals))
     return tables
+
+
+def _joined(tables: list[Table], decimals: int) -> Table:
+    """The caption keeps what all workloads share, and each network's heading gets the rest."""
+    phrases = [table.caption.partition(": ")[2].split(", ") for table in tables]
+    shared = [phrase for phrase in phrases[0] if all(phrase in other for other in phrases)]
+    workloads = [
+        ", ".join(phrase for phrase in own if phrase not in shared)
+        for table, own in zip(tables, phrases)
+        for _ in table.networks
+    ]
+    title = tables[0].caption.partition(": ")[0]
+    caption = f"{title}: {', '.join(shared)}" if shared else title
+    alike = [network for table in tables for network in table.networks]
+    return table_of(alike, caption, decimals, workloads=workloads)
+
+
+def by_mode(found: Sequence[Network], decimals: int = 0) -> list[Table]:
+    """Like tables_of(), but all workloads of a mode share a table."""
+    groups: dict[Hashable, list[Table]] = {}
+    for table in tables_of(found, decimals):
+        groups.setdefault((table.networks[0].name, table.networks[0].mode), []).append(table)
+    return [own[0] if len(own) == 1 else _joined(own, decimals) for own in groups.values()]
 
 
 # ---- the terminal ----

@@ -18,7 +18,7 @@ MOST_STEPS = 2**31 - 1
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
 WIRE_NAME = re.compile(
-    r"(b?f16|f32|int8|top-k|random-k|sign|mxfp4|quantized)(:.*)?|\[.*\]", re.IGNORECASE
+    r"(b?f16|f32|int8|top-k|random-k|sign|mxfp4|quantized|[\w-]+@\w+)(:.*)?|\[.*\]", re.IGNORECASE
 )
 
 

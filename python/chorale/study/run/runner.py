@@ -15,6 +15,7 @@ from statistics import median
 from typing import Iterable
 
 from chorale._common import outputs
+from chorale._common import plugins
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.lock import Lock
 from chorale.lab import tables
@@ -91,6 +92,7 @@ class Study(Experiment):
             folder.keep_tables(self.out)
         self._remember_command()
         folder.mark(self.out)
+        plugins.keep(self.out)
         self.cells = self._all_cells()
         store = Store(self)
         set_up(store, self.cells)

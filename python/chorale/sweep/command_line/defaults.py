@@ -7,7 +7,8 @@ from typing import NamedTuple
 # ChainerMN's double buffering does not predict the weights.
 SPECS = "ring rhd hierarchical double-buffered:predict=none gossip"
 # These join the algorithms in every mode, unless the user sets one of their options for all.
-ENTRIES = ("hierarchical --overlap=forward", "auto --wire=quantized:bits=4")
+COMPRESSED = "auto --wire=quantized:bits=4"
+ENTRIES = ("hierarchical --overlap=forward", COMPRESSED)
 # Without a choice of algorithms, modes or sizes, a sweep then simulates these for its report.
 # They are spelt as in its rows.
 ONLY_IN_REPORT = (
@@ -31,6 +32,7 @@ class Steps(NamedTuple):
 
 USUAL_STEPS = Steps(2, 10)
 LINKED_STEPS = Steps(2, 8)  # of training between emulated hosts
+SCRIPT_STEPS = Steps(5, 16)  # DDP forms its buckets anew in the second step.
 # The first steps tune kernels and capture graphs, and a step lasts only milliseconds.
 GPU_STEPS = Steps(20, 200)
 PEERS_ON_GPU_STEPS = Steps(20, 40)

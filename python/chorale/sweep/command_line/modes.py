@@ -25,6 +25,7 @@ class Mode:
     name: str
     starts_workers = True
     trains = False
+    runs_script = False  # It trains the user's PyTorch script, in place of --model.
     has_peers = False  # One real worker stands for all those of a platform.
     # Its rows also get the simulator's step time. Its keys must then determine the platform and the
     # profile, as a link and a replayed device do; describe.py adds no checksums of these files.
@@ -39,6 +40,11 @@ class Mode:
     def sleeps(self) -> bool:
         """True if real workers wait for a profile's times instead of computing."""
         return self.starts_workers and not self.trains
+
+    @property
+    def trains_model(self) -> bool:
+        """True if `chorale train` trains --model on --data."""
+        return self.trains and not self.runs_script
 
     @property
     def is_on_platform(self) -> bool:
@@ -125,6 +131,19 @@ class Measured(Mode):
         return max(1.0, workers / CORES)
 
 
+class MeasuredScript(Measured):
+    runs_script = True
+
+    def scopes_of_cells(self, options: Options) -> set[scopes.Scope]:
+        return super().scopes_of_cells(options) - {scopes.TRAINING}
+
+    def links(self, options: Options) -> list[Link]:
+        return list(options["link"]) if "link" in options["given"] else super().links(options)
+
+    def default_steps(self, options: Options) -> Steps:
+        return defaults.SCRIPT_STEPS if options["device"] == "cpu" else defaults.GPU_STEPS
+
+
 class Peers(Mode):
     name = "peers"
     has_peers = True
@@ -162,11 +181,17 @@ PEERS_ON_GPU = PeersOnGpu()
 EMULATED = Emulated()
 REPLAYED = Replayed()
 MEASURED = Measured()
+MEASURED_SCRIPT = MeasuredScript()
 # The modes run in this order.
 BY_NAME = {mode.name: mode for mode in (SIMULATED, PEERS, EMULATED, REPLAYED, MEASURED)}
 
 
+def named(name: str, options: Options) -> Mode:
+    mode = BY_NAME[name]
+    if mode is PEERS and options["device"] != "cpu":
+        return PEERS_ON_GPU
+    return MEASURED_SCRIPT if mode is MEASURED and options["script"] else mode
+
+
 def of_options(options: Options) -> list[Mode]:
-    found = [BY_NAME[name] for name in options["modes"]]
-    is_on_gpu = options["device"] != "cpu"
-    return [PEERS_ON_GPU if mode is PEERS and is_on_gpu else mode for mode in found]
+    return [named(name, options) for name in options["modes"]]

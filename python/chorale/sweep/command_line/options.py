@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 from typing import Any, Mapping, Sequence
 
+from chorale._common import plugins
+from chorale._places import PROGRAM
 from chorale.lab.options import Command, Values, plain
 
 from ..machines import launchers
-from . import defaults, model_size, scopes, values
+from . import defaults, model_size, scopes, script_options, values
 from .setting_table import GROUPS, SETTINGS
 
 # sweep.sh passes this as --results, before the user's options.
@@ -16,7 +18,9 @@ SCRIPT_RESULTS = os.path.join(values.ROOT, "results")
 CLUSTER_DEFAULTS = {"modes": "measured"}
 ADVICE = {"nodes": "leave it out, because -n and --gpus-per-node give the nodes"}
 
-USAGE = """usage: chorale sweep [[--allreduce=]NAMES] [options]
+WITH_PLUGINS = ("allreduce", "entry", "wire", "plugin")
+
+USAGE = """usage: chorale sweep [[--allreduce=]NAMES] [options] [-- SCRIPT.py ...]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
 Runs each algorithm at each worker count, and ranks the algorithms by parallel efficiency. Writes
 runs.csv, verdict.json, a figure and a report to --out. Repeat the command to resume.
@@ -26,7 +30,7 @@ A configuration is one algorithm at one worker count in one mode.
   peers      measures one worker among emulated peers on --platform (128; on a GPU, 2 to 128)
   emulated   sends real data over limited links, and sleeps for --profile's compute times (8)
   replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
-  measured   really trains --model (1,2)
+  measured   really trains --model, or the PyTorch script, which also gives the profile (1,2)
 A method such as diloco gets the allreduce that is fastest on --platform, unless you set its inner=.
 Exit codes: 0 done, or job submitted; 1 a run or the plot failed; 2 wrong usage; 130 interrupted.
 See docs/sweep.md and docs/cluster.md (installed under share/chorale).
@@ -55,6 +59,25 @@ COMMAND = Command(
 usage_error = COMMAND.refuse
 
 
+def _own_and_script(argv: Sequence[str]) -> tuple[list[str], list[str]]:
+    end = argv.index("--") if "--" in argv else len(argv)
+    return list(argv[:end]), list(argv[end + 1 :])
+
+
+def with_options(argv: Sequence[str], further: Sequence[str]) -> list[str]:
+    """Add options, which replace earlier ones of the same names."""
+    own, script = _own_and_script(argv)
+    return [*own, *further, *(["--", *script] if script else [])]
+
+
+def with_plugins(argv: Sequence[str]) -> list[str]:
+    """Load the plug-ins of a typed command, and put their names in place of their files."""
+    own, _ = _own_and_script(argv)
+    pairs, methods = COMMAND.split(own)
+    texts = [*(text for name, text in pairs if name in WITH_PLUGINS), *methods]
+    return [*plugins.adopt(PROGRAM, own, texts), *argv[len(own) :]]
+
+
 def _apply_launcher(options: Values) -> None:
     """Check the options that depend on --launcher, and apply a cluster's defaults."""
     kind = launchers.kind(options["launcher"])
@@ -66,7 +89,7 @@ def _apply_launcher(options: Values) -> None:
     if kind == "local":
         return
     usual = dict(CLUSTER_DEFAULTS)
-    if options["device"] != "cpu" and options["scaling"] != "strong":
+    if options["device"] != "cpu" and options["scaling"] != "strong" and not options["script"]:
         usual["batch"] = str(defaults.GPU_BATCH)
     for name in usual.keys() - options.given.keys():
         options[name] = SETTINGS[name].type(usual[name])
@@ -79,9 +102,8 @@ def _apply_launcher(options: Values) -> None:
 
 def is_default_sweep(options: Mapping[str, Any]) -> bool:
     """True if no option has an effect on the results."""
-    return all(SETTINGS[name].is_local for name in options["given"]) and (
-        options["launcher"] == "local"
-    )
+    has_only_local = all(SETTINGS[name].is_local for name in options["given"])
+    return has_only_local and options["launcher"] == "local" and not options["script"]
 
 
 def _complete_default_modes(options: Values) -> None:
@@ -134,7 +156,8 @@ def _instead_of_measured_link(options: Values) -> str:
 
 
 def _check_links(options: Values) -> None:
-    if "link" in options.given and "emulated" not in options["modes"]:
+    has_emulated_script = options["script"] and options["launcher"] == "local"
+    if "link" in options.given and "emulated" not in options["modes"] and not has_emulated_script:
         usage_error(f"--link applies only to the mode emulated: {_instead_of_link(options)}")
     if options["measured-link"] and "measured" not in options["modes"]:
         cure = _instead_of_measured_link(options)
@@ -147,11 +170,15 @@ def parse(argv: Sequence[str]) -> Values:
     typed      the text of each option that was typed, by its main name
     given      the names of these options
     platforms  all platforms, of which `platform` is the first
+    script     the words after `--`
+    argv       the whole of `argv`, which has one workload (workloads.py)
     """
     # --check-options may run before the program is built. Some values are then None.
-    pairs, _ = COMMAND.split(argv)
+    own, script = _own_and_script(argv)
+    pairs, _ = COMMAND.split(own)
     only_checks = "check-options" in dict(pairs)
-    options = COMMAND.parse(argv, lenient=only_checks)
+    options = COMMAND.parse(own, lenient=only_checks)
+    options.update(script=script, argv=list(argv))
     given = options.given
     for name in given:
         if SETTINGS[name].same_as in given:
@@ -168,7 +195,11 @@ def parse(argv: Sequence[str]) -> Values:
     _apply_launcher(options)
     if options["device"] != "cpu" and "image-size" not in given:
         options["image-size"] = defaults.GPU_IMAGE_SIZE
-    if "parameters" in given or "pass" in given:
+    if script:
+        if misuse := script_options.misuse(options):
+            usage_error(misuse)
+        script_options.apply(options)
+    elif "parameters" in given or "pass" in given:
         _apply_model_size(options)
     elif "modes" not in given and options["launcher"] == "local":
         _complete_default_modes(options)

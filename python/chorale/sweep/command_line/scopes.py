@@ -17,6 +17,7 @@ class Scope:
 
 ALWAYS = Scope("")
 SIMULATED = Scope("without the mode simulated")
+ON_PLATFORM = Scope("without the modes simulated and peers (emulated hosts have --round-trip)")
 REAL = Scope("in the mode simulated, which starts no workers")
 TRAINING = Scope("without the mode measured (the other modes use --profile)")
 CPU_TRAINING = Scope("without training on the CPU")
@@ -34,4 +35,5 @@ USES_CONNECTIONS = Scope("without TCP, or a simulated platform that limits each 
 USES_LAUNCHER = Scope(CLUSTER.lack)
 USES_RESULTS = Scope("together with --out")
 SUBMITS_JOBS = Scope("here, because this sweep submits no batch jobs")
+RECOMPUTES = Scope("without --recompute: pass the file to --allreduce or --wire")
 BY_SCRIPT = Scope("outside experiments/sweep.sh")

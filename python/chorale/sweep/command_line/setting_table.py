@@ -21,7 +21,12 @@ from .setting import Setting, Use
 MOST_PARAMETERS = 10**13  # as in chorale sim
 
 BASICS = [
-    Setting("allreduce", "algorithms and methods, or all", default=SPECS, joiner=" "),
+    Setting(
+        "allreduce",
+        "algorithms, methods, plug-ins such as mine.c, or all",
+        default=SPECS,
+        joiner=" ",
+    ),
     Setting(
         "gpus",
         "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated",
@@ -59,8 +64,8 @@ BASICS = [
     ),
     Setting(
         "profile",
-        "model size and compute times for all modes except `measured`: a bundled name or a "
-        "profile file",
+        "model size and compute times for all modes except `measured`: a list of bundled names or "
+        "profile files",
         values.profile,
         default="p100-fp32",
         use=Use.SIM,
@@ -99,7 +104,7 @@ BASICS = [
     ),
     Setting(
         "batch",
-        "batch size per worker (default 16 when measured on CPUs, 128 when emulated, and "
+        "batch sizes per worker (default 16 when measured on CPUs, 128 when emulated, and "
         "otherwise the profile's usual batch, or 32)",
         whole(1, 65536),
         use=Use.BOTH,
@@ -141,6 +146,13 @@ RESULTS = [
         "profiles, and write to --out; further options replace the stored ones",
         FILE,
         is_local=True,
+    ),
+    Setting(
+        "plugin",
+        "with --recompute: the file of a plug-in that the stored commands may load; may be repeated",
+        effect=scopes.RECOMPUTES,
+        is_local=True,
+        joiner=",",
     ),
     Setting(
         "allow-fallbacks",
@@ -346,6 +358,15 @@ EXCHANGE = [
 
 SIMULATION = [
     Setting(
+        "latency",
+        "one-way latencies between the nodes of --platform, such as 5us,50us (default: its own)",
+        Type("seconds", values.latency),
+        use=Use.KEY,
+        scope=scopes.ON_PLATFORM,
+        spell=lambda seconds: f"{1e6 * seconds:.12g}us",
+        spares_baseline=True,
+    ),
+    Setting(
         "intra-rate",
         "bandwidth within a simulated node, such as 230GB/s (default: as in chorale sim)",
         values.rate,
@@ -467,7 +488,7 @@ HOSTS = [
     ),
     Setting(
         "round-trip",
-        "round-trip time between emulated hosts, such as 20ms (default: no delay)",
+        "round-trip times between emulated hosts, such as 1ms,20ms (default: no delay)",
         Type("seconds", values.round_trip),
         use=Use.KEY,
         scope=scopes.EMULATED_HOSTS,

@@ -164,6 +164,13 @@ def pass_time(text: str) -> float:
     return time_s
 
 
+def latency(text: str) -> float:
+    time_s = seconds(text)
+    if not 0 <= time_s < 1:
+        raise ValueError("use less than a second, as in 25us")
+    return time_s
+
+
 def round_trip(text: str) -> float:
     time_s = seconds(text)
     if not 0 <= time_s < 1:
@@ -228,6 +235,16 @@ def _listed(text: str) -> list[str]:
         found += _rates_in_range(",".join(parts[:length]))
         del parts[:length]
     return found
+
+
+def listed_files(text: str) -> list[str]:
+    """Split a list of names and paths. A file's name may have commas too."""
+    items = [item.strip() for item in _listed(text)]
+    if len(items) > 1 and len(set(map(stem, items))) < len(set(items)):
+        raise ValueError(
+            "the results name a profile by its file, and two have one name: rename one"
+        )
+    return items if len(items) > 1 else [text]
 
 
 def platforms(text: str) -> list[str]:

@@ -12,10 +12,13 @@ from __future__ import annotations
 import os
 from typing import Mapping
 
+from chorale._common import spec as specs
 from chorale._places import EXPERIMENTS
+from chorale.results.cells import SCRIPTS_BACKEND
 
 from ..command_line import scopes
 from ..command_line.defaults import Steps
+from ..running import Local
 from . import connections
 from .cells import Cell
 from .describe import describe, folder_of
@@ -60,8 +63,12 @@ def exchange_words(settings: Settings, cell: Cell, wire: str, bucket: object) ->
 
 def full_spec(settings: Settings, cell: Cell) -> str:
     """Return the spec that runs for the cell, with the schedule that the sweep has chosen."""
+    if cell.spec == SCRIPTS_BACKEND:
+        return "ring"
     if not settings.chooses(cell):
         return cell.spec
+    if cell.mode.runs_script:  # A batch job may start before the script has a profile.
+        return specs.with_option(cell.spec, "inner", "auto")
     options = sim_options(settings, cell)
     if scopes.GPU_TRAINING in settings.scopes(cell) and not cell.mode.has_peers:
         # A real GPU may be far faster than the profile's, and hide less of the exchange.
@@ -80,11 +87,38 @@ def sim_words(
     return ["sim", "train", f"--allreduce={spec}", "-n", str(cell.workers), *_words(options)]
 
 
-# ---- chorale train ----
+# ---- real workers ----
+
+
+def _script_command(settings: Settings, cell: Cell, out: str, steps: Steps) -> list[str]:
+    script, launcher = settings.script, settings.launcher(cell)
+    assert script is not None
+    described = describe(settings, cell).train
+    is_plain = cell.spec == SCRIPTS_BACKEND or cell.workers == 1
+    options = {
+        "allreduce": "synchronous" if is_plain else full_spec(settings, cell),
+        "wire": None if is_plain else described.get("wire"),
+        **{name: described.get(name) for name in ("threads", "interface", "seed")},
+        **{name: settings.options[name] for name in ("transport", "connections")},
+        "per-node": launcher.per_node if isinstance(launcher, Local) else None,
+        "timed-from": steps.untimed,
+        "timed-to": steps.untimed + steps.timed,
+        "out": out,
+    }
+    values = {"steps": options["timed-to"], "out": out}
+    values.update(seed=settings.options["seed"], batch=described["batch"])
+    words = script.worker(options, values)
+    if isinstance(launcher, Local):
+        return [settings.program.path, "run", "-n", str(cell.workers), "--", script.python, *words]
+    if settings.cluster:
+        return settings.cluster.command(settings.program.path, words, cell.workers, script.python)
+    return launcher.command(script.python, words, cell.workers)
 
 
 def train_command(settings: Settings, cell: Cell, out: str, steps: Steps) -> list[str]:
     """Return the command of one run of a real cell, with its launcher."""
+    if cell.mode.runs_script:
+        return _script_command(settings, cell, out, steps)
     described = describe(settings, cell).train
     options = {
         "allreduce": full_spec(settings, cell),

@@ -13,6 +13,7 @@ import re
 from typing import Any
 
 from chorale._common.errors import Failure
+from chorale.results.cells import SCRIPTS_BACKEND
 from chorale.results.keys import ENTRY_PREFIX
 
 from ..command_line import model_size, scopes
@@ -44,6 +45,8 @@ def describe(settings: Settings, cell: Cell) -> Description:
         if _applies(setting, description):
             _add_setting(description, setting, setting.text(values[setting.name]))
     _add_workload(settings, description)
+    if settings.script:
+        description.parts["script"] = settings.script.checksum
     description.parts.update(_timing_parts(settings, cell))
     if settings.chooses(cell):
         description.parts.update(_choice_parts(settings, cell))
@@ -120,6 +123,11 @@ def _add_workload(settings: Settings, description: Description) -> None:
         sim.update({name: description.parts[name] for name in ("parameters", "pass")})
     else:
         sim["profile"] = settings.profile.path
+    if cell.spec == SCRIPTS_BACKEND:  # Gloo and NCCL send a large bucket around a ring.
+        sim.pop("wire", None)
+        sim["as-library"] = "yes"
+    if settings.script:  # Its profile tells the simulator the path of the gradients.
+        return
     sums_on_cpu = not is_simulated and scopes.GPU_TRAINING not in description.scopes
     if sums_on_cpu:
         sim["reduce-on"] = "platform"
@@ -167,7 +175,7 @@ def _timing_parts(settings: Settings, cell: Cell) -> dict[str, str]:
 def _choice_parts(settings: Settings, cell: Cell) -> dict[str, str]:
     """The chosen schedule follows from the rest of the key, and from the simulator's files."""
     key_has_their_contents = not cell.mode.starts_workers or cell.mode.is_predicted
-    if key_has_their_contents:
+    if key_has_their_contents or cell.mode.runs_script:
         return {"schedule": "best"}
     files = f"{settings.platform_files[0].fingerprint},{settings.profile.fingerprint}"
     return {"schedule": "best", "chosen-for": files}

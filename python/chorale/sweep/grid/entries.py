@@ -7,9 +7,11 @@ import shlex
 from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.lab.options import Command
+from chorale.results.cells import SCRIPTS_BACKEND
 
 from ..command_line import defaults
 from ..command_line.options import COMMAND, checked_by_train, usage_error
+from ..command_line.script_options import OF_TRAINER
 from ..command_line.setting_table import SETTINGS
 from . import catalogue, forms, origin
 from .cells import OwnOptions
@@ -92,6 +94,8 @@ def _can_use_nccl(options: Mapping[str, Any]) -> bool:
 
 
 def _default_entries(options: Mapping[str, Any]) -> list[str]:
+    if options["script"]:
+        return [defaults.COMPRESSED]
     if options["launcher"] == "local":
         return list(defaults.ENTRIES)
     chainermn = defaults.CHAINERMN_OVER_NCCL if _can_use_nccl(options) else defaults.CHAINERMN
@@ -110,4 +114,9 @@ def of_options(options: Mapping[str, Any]) -> list[Entry]:
         lists.append(_Typed(defaults.SPECS))
         with_options = map(_read, _default_entries(options))
         lists += [each for each in with_options if given.isdisjoint(dict(each.own))]
-    return _canonical(lists, options["wire"] or "")
+    entries = _canonical(lists, options["wire"] or "")
+    if not options["script"]:
+        return entries
+    for name in sorted({name for each in entries for name, _ in each.own}.intersection(OF_TRAINER)):
+        usage_error(f"--entry: --{name} does not apply to a script: leave it out")
+    return [Entry(SCRIPTS_BACKEND), *entries]

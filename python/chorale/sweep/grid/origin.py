@@ -8,6 +8,7 @@ import re
 import shutil
 import zlib
 
+from chorale._common import plugins
 from chorale._common.errors import Failure
 from chorale._common.program import check, run
 from chorale._places import PROGRAM, cuda_folders
@@ -16,6 +17,7 @@ from ..command_line.values import ROOT, stem
 BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h
 BUNDLED = "chorale.libs"  # The manylinux wheel's program finds its libraries here: three folders up, or beside itself.
+PLUGINS_MODULE = "chorale-plugins.so"
 GENERATED = "synthetic"
 COPY = ".chorale-program"  # The folder of a Program lies in the results folder, which a cluster's nodes share.
 SOURCES = ("*.c", "*.h", "*.def", "*.cu", "*.cuh", "*.txt", "CMakePresets.json")
@@ -62,8 +64,10 @@ class Program:
         modules = glob.glob(os.path.join(glob.escape(os.environ.get("CHORALE_MODULES") or os.path.dirname(BUILT)), "chorale-*.so"))
         shutil.rmtree(folder, ignore_errors=True)  # Remove the copy that a killed sweep left.
         os.makedirs(folder)
-        for file in (BUILT, *modules) if with_modules else (BUILT,):
+        needed = [path for path in modules if with_modules or (plugins.loaded() and path.endswith(PLUGINS_MODULE))]
+        for file in (BUILT, *needed):
             shutil.copy(file, folder)
+        plugins.copy_libraries(folder)
         for place in "../../..", ".":
             bundled = os.path.realpath(os.path.join(os.path.dirname(BUILT), place, BUNDLED))
             if os.path.isdir(bundled):

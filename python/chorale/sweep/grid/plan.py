@@ -42,7 +42,9 @@ def _counts_on_this_host(options: Options, mode: Mode) -> list[int]:
 def counts_of(options: Options, cluster: Cluster | None) -> Counts:
     counts = {}
     for mode in modes.of_options(options):
-        if cluster and mode.starts_workers:
+        if mode.runs_script and options["only-profiles"]:
+            counts[mode] = []
+        elif cluster and mode.starts_workers:
             counts[mode] = options["gpus"] or cluster.counts()
         else:
             counts[mode] = _counts_on_this_host(options, mode)
@@ -76,7 +78,8 @@ def _entries_of(settings: Settings, mode: Mode) -> Sequence[Entry]:
 def only_in_report(options: Options) -> Sequence[str]:
     """Return the algorithms that are simulated last, and are not in the summary or the figure."""
     has_own_choice = options["given"] & {"allreduce", "entry", "modes", "gpus", "parameters"}
-    return () if has_own_choice or "simulated" not in options["modes"] else defaults.ONLY_IN_REPORT
+    has_report = "simulated" in options["modes"] and not has_own_choice and not options["script"]
+    return defaults.ONLY_IN_REPORT if has_report else ()
 
 
 def _cells_beside(

@@ -90,13 +90,13 @@ def _choose_overlap(options: Options, specs: Collection[str]) -> None:
 
 def fit_to_cells(options: Options, specs: Collection[str], counts: Counts) -> None:
     """Set the options that depend on the algorithms or the worker counts. May exit."""
-    if any(mode.trains for mode in counts) and not options["data"]:
+    if any(mode.trains_model for mode in counts) and not options["data"]:
         _choose_data(options)
     if options["scaling"] == "strong" and not options["batch"]:
         _choose_global_batch(options, counts)
     if model_size.is_given(options):
         _check_memory(options, counts)
-    if options["overlap"] is None:
+    if options["overlap"] is None and not options["script"]:
         _choose_overlap(options, specs)
 
 
@@ -108,6 +108,8 @@ def emulation(options: Options) -> Type[Hosts]:
     hosts, why = emulated.choose(options["emulate"])
     if hosts is emulated.Loopback:
         lack = f"need network namespaces: {why or 'leave out --emulate'}"
+        if options["script"]:
+            sys.exit(f"sweep: the emulated hosts of a script {lack}")
         if any(isinstance(link, tuple) for link in links):
             sys.exit(f"sweep: hosts with different bandwidths {lack}")
         if options["connection-rate"] or options["round-trip"]:

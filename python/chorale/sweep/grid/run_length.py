@@ -46,7 +46,7 @@ def cycle_of(settings: Settings, cell: Cell) -> Cycle:
         return Cycle()
     options = {
         "allreduce": _without_library(cell.spec),
-        "profile": settings.profile.path,
+        "profile": settings.options["profile"] if settings.script else settings.profile.path,
         "steps": 1,
         "segment": 0,
     }

@@ -7,7 +7,8 @@ import socket
 from typing import Any, Mapping, NamedTuple, Sequence, Type, Union
 
 from chorale._common import emulated, machine
-from chorale.results.cells import library_of
+from chorale.results import runs
+from chorale.results.cells import SCRIPTS_BACKEND, library_of
 
 from ..command_line import defaults, model_size, scopes
 from ..command_line.defaults import Steps
@@ -19,6 +20,7 @@ from . import catalogue, connections, dataset, forms, origin, platforms
 from .cells import BASELINE_SPEC, Cell
 from .entries import Entry
 from .platform_links import Links
+from .script import Script
 
 Hosts = Union[emulated.Namespaces, emulated.Loopback]
 
@@ -28,10 +30,11 @@ class Copy(NamedTuple):
 
     path: str
     fingerprint: str  # its name and checksum, for keys
+    original: str  # the path of the copy that --latency has not changed
 
 
 def _copy_at(path: str) -> Copy:
-    return Copy(path, origin.fingerprint(path))
+    return Copy(path, origin.fingerprint(path), path)
 
 
 class Settings:
@@ -67,24 +70,40 @@ class Settings:
         self.program = origin.Program(
             os.path.join(folder, origin.COPY), local=cluster is None, with_modules=starts_workers
         )
-        self.kinds = catalogue.kinds()
-        self.identities = catalogue.identities(self.program.path, self.specs)
+        self.kinds = {**catalogue.kinds(), SCRIPTS_BACKEND: "external"}
+        own_specs = [spec for spec in self.specs if spec != SCRIPTS_BACKEND]
+        self.identities = catalogue.identities(self.program.path, own_specs)
         free_specs = [entry.spec for entry in entries if entry.may_choose]
-        without_files = [spec for spec in self.specs if spec not in self.identities]
+        without_files = [spec for spec in own_specs if spec not in self.identities]
         self.forms = forms.Forms(self.program.path, free_specs, without_files)
 
         self.platforms = platforms.of_options(options)
         self.links = [Links(platform.source) for platform in self.platforms]
         self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]
-        self.profile = self._copy_profile()
-        self.alone = origin.alone(self.profile.path)  # one worker's step with the defaults
+        self.script: Script | None = None
+        if options["script"]:
+            host_and_threads = ("", options["threads"]) if cluster else (self.host, threads)
+            self.script = Script(options, *host_and_threads)
+            path = self.script.profile
+            self.profile = Copy(path, self.script.profile_checksum, path)
+            self.alone = {"batch": 1, "trained_by": runs.SCRIPT_LAUNCHER}
+        else:
+            self.profile = self._copy_profile()
+            self.alone = origin.alone(self.profile.path)  # one worker's step with the defaults
         # This is the identity of the data set.
-        trains = any(mode.trains for mode in of_options(options))
+        trains = any(mode.trains_model for mode in of_options(options))
         self.data = dataset.identify(options) if trains else ""
 
     def _copy_platform(self, index: int) -> Copy:
         folder = f"platform-{index + 1}" if index else "platform"
-        return _copy_at(self.program.keep(folder, self.platforms[index].source, self.links[index]))
+        copy = _copy_at(self.program.keep(folder, self.platforms[index].source, self.links[index]))
+        if self.options["latency"] is None:
+            return copy
+        path = os.path.join(os.path.dirname(copy.path), "latency", os.path.basename(copy.path))
+        os.mkdir(os.path.dirname(path))
+        with open(path, "w", encoding="utf-8") as file:
+            file.write(self.links[index].text(self.options["latency"]))
+        return copy._replace(path=path)  # Keys have the latency as a part of its own.
 
     def _copy_profile(self) -> Copy:
         if model_size.is_given(self.options):
@@ -106,6 +125,8 @@ class Settings:
 
     def scopes(self, cell: Cell) -> set[scopes.Scope]:
         found = {scopes.ALWAYS, *cell.mode.scopes_of_cells(self.options)}
+        if cell.mode.is_on_platform:
+            found.add(scopes.ON_PLATFORM)
         if cell.link:
             found.add(scopes.EMULATED_HOSTS)
         if self.on_cluster(cell):
@@ -116,6 +137,8 @@ class Settings:
         """Return the batch size of one worker that trains alone."""
         trains_on_gpus = mode.trains and self.options["device"] != "cpu"
         usual = defaults.GPU_BATCH if trains_on_gpus else mode.default_batch
+        if self.script:  # Without --batch, a step counts as one sample.
+            usual = 0
         return int(self.options["batch"] or usual or self.alone["batch"])
 
     def batch_of(self, cell: Cell) -> int:
@@ -128,7 +151,10 @@ class Settings:
         usual = mode.default_steps(self.options)
         untimed = self.options["timing-skip"]
         timed = self.options["steps"] or usual.timed
-        return Steps(usual.untimed if untimed is None else untimed, timed)
+        untimed = usual.untimed if untimed is None else untimed
+        return Steps(
+            max(1, untimed) if mode.runs_script else untimed, timed
+        )  # It includes the start.
 
     def kind(self, cell: Cell) -> str:
         """Return the kind of the cell's algorithm: `schedule`, `method` or `external`."""
@@ -184,6 +210,6 @@ class Settings:
 
     def transport(self, cell: Cell) -> str:
         """Training on this host uses libfabric too, where `auto` would take shared memory."""
-        is_on_cpu = scopes.CPU_TRAINING in self.scopes(cell)
+        is_on_cpu = scopes.CPU_TRAINING in self.scopes(cell) and not self.script
         is_on_one_host = cell.workers > 1 and isinstance(self.launcher(cell), Local)
         return self.options["transport"] or ("tcp" if is_on_cpu and is_on_one_host else "auto")

@@ -44,7 +44,7 @@ def _scopes(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) ->
     )
     holds = {
         # On a cluster, the device also selects the default batch and the request for GPUs.
-        scopes.USES_DEVICE: scopes.TRAINING in of_cells or cluster is not None,
+        scopes.USES_DEVICE: any(cell.mode.trains for cell in planned) or cluster is not None,
         scopes.USES_PLATFORM: is_on_platform or chooses_by_platform,
         scopes.USES_PROFILE: bool(choosing)
         or has_peers

@@ -16,11 +16,13 @@ import shutil
 import sys
 from typing import Any, Mapping, Sequence
 
+from chorale._common import plugins
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale._places import PACKAGE
 from chorale.results.runs import RELEASE
 
+from ..command_line.options import with_options
 from ..grid import origin
 from ..machines import slurm
 from ..machines.site_commands import ask, gist, require
@@ -285,12 +287,14 @@ class Batch:
                 if job.owns(row):
                     job_table.put(row)
         copied_program = os.path.join(copy, os.path.basename(program))
-        sweep = [sys.executable, "-B", SCRIPT, "sweep", *self.argv, f"--job={job.folder}"]
+        arguments = with_options(self.argv, [f"--job={job.folder}"])
+        sweep = [sys.executable, "-B", SCRIPT, "sweep", *arguments]
         script = (
             "#!/bin/sh\n"
             f"cd {shlex.quote(os.getcwd())}\n"
             f"export CHORALE_PROGRAM={shlex.quote(copied_program)}\n"
             f"export CHORALE_MODULES={shlex.quote(copy)}\n"
+            f"export {plugins.VARIABLE}={shlex.quote(os.path.join(copy, plugins.FOLDER))}\n"
             f"exec {shlex.join(sweep)}\n"
         )
         rows.store(job.path("job.sh"), os.fsencode(script), "wb")

@@ -7,7 +7,7 @@ large ones start only if both have passed. So a mistake or a slow network costs 
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Sequence
+from typing import Any, Mapping, NamedTuple, Sequence
 
 from ..command_line import modes
 from ..grid.cells import Cell
@@ -27,11 +27,13 @@ def name_of(cell: Cell) -> CellName:
     return CellName(cell.mode.name, cell.spec, cell.workers)
 
 
-def cells_of(job: Job) -> list[Cell]:
-    options = job.own or [{}] * len(job.cells)
+def cells_of(job: Job, options: Mapping[str, Any]) -> list[Cell]:
+    own_options = job.own or [{}] * len(job.cells)
     return [
-        Cell(modes.BY_NAME[name.mode], name.spec, name.workers, own=tuple(sorted(own.items())))
-        for name, own in zip(job.cells, options)
+        Cell(
+            modes.named(name.mode, options), name.spec, name.workers, own=tuple(sorted(own.items()))
+        )
+        for name, own in zip(job.cells, own_options)
     ]
 
 

@@ -11,6 +11,7 @@ from typing import Any, Callable, Sequence
 from chorale._common.errors import FAILED, Failure
 from chorale._common.text import plural
 
+from ..command_line.options import with_options
 from ..grid.cells import Cell
 from ..run import preflight, slow_paths
 from ..run.runner import Runner
@@ -37,11 +38,11 @@ def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
     # Jobs get the defaults and paths that were chosen here. A job runs a copy of the program,
     # which cannot find the bundled files of an installation by name.
     per_node = cluster.launcher.per_node
-    job_argv = [*argv, f"--gpus-per-node={per_node}"]
-    for name in ("data", "platform", "profile"):
+    chosen = [f"--gpus-per-node={per_node}"]
+    for name in ("platform",) if options["script"] else ("data", "platform", "profile"):
         if options[name]:
-            job_argv += [f"--{name}=", f"--{name}={options[name]}"]  # The first clears a list.
-    return Batch(options, job_argv, folder, per_node)
+            chosen += [f"--{name}=", f"--{name}={options[name]}"]  # The first clears a list.
+    return Batch(options, with_options(argv, chosen), folder, per_node)
 
 
 def run_by_jobs(

@@ -42,7 +42,7 @@ TRANSPORTS_WITHOUT_RDMA = ("tcp", "net", "shm+tcp")
 WORKER_SCRIPT = """echo "chorale-worker on $(uname -n)" >&2
 CHORALE_MODULES=$(dirname "$0")
 CHORALE_JOB_TOKEN=$(cat "$CHORALE_MODULES/token") || exit 1
-export CHORALE_MODULES CHORALE_JOB_TOKEN
+export CHORALE_MODULES CHORALE_JOB_TOKEN CHORALE_PLUGINS="$CHORALE_MODULES/plugins"
 cd {folder} 2>/dev/null
 exec "$@"
 """
@@ -90,8 +90,10 @@ class Cluster:
         """Return the number of workers on each node."""
         return self.launcher.nodes(workers)
 
-    def command(self, program_path: str, words: list[str], workers: int) -> list[str]:
-        """Return the command that runs the program with `words` as `workers` workers.
+    def command(
+        self, program_path: str, words: list[str], workers: int, instead: str = ""
+    ) -> list[str]:
+        """Return the command that runs the program, or one `instead`, as `workers` workers.
 
         The command works only after prepare(), which writes worker.sh.
         """
@@ -99,15 +101,19 @@ class Cluster:
         uses_mpi = "mpi" in map(library_of, specs)
         prefix = self.launcher.prefix(workers, mpi=uses_mpi)
         script = os.path.join(os.path.dirname(program_path), "worker.sh")
-        return [*prefix, "sh", script, program_path, *words]
+        return [*prefix, "sh", script, instead or program_path, *words]
 
-    def run(self, command: list[str], out: str, workers: int) -> dict[str, Any]:
+    def run(
+        self, command: list[str], out: str, workers: int, is_script: bool = False
+    ) -> dict[str, Any]:
         """Run `chorale train --out=OUT`. Return its summary plus the list `hosts`. Raises Failure.
 
         The summary comes from its file, because a site's prolog may print to stdout too.
         """
         log_path = f"{out}.log"
         done = running.run_cell(command, log_path)
+        if is_script and done.returncode != 0:
+            raise running.script_failure(done, log_path)
         _check_run(done, log_path)
         summary_path = os.path.join(out, "summary.json")
         _await_file(summary_path)

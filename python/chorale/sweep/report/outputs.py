@@ -122,12 +122,15 @@ class Outputs:
 class Reporter:
     """Shows one sweep's results. The simulated ones need not wait for the real runs."""
 
-    def __init__(self, folder: str) -> None:
+    def __init__(self, folder: str, is_silent: bool = False) -> None:
         self._folder = folder
+        self.is_silent = is_silent  # Another workload follows, and reports on this one too.
         self._printed = 0  # parts of the simulated results
 
     def show_simulations(self, only_table: bool) -> None:
         """Print and draw the rows so far, of which there must be some."""
+        if self.is_silent:
+            return
         files = Outputs(self._folder)
         end = 1 if only_table else None
         self._printed = files.print_results(are_simulated=True, first=self._printed, end=end)
@@ -136,6 +139,8 @@ class Reporter:
 
     def finish(self) -> bool:
         """Print the rest, write all files, and return True if nothing is missing."""
+        if self.is_silent:
+            return True
         try:
             files = Outputs(self._folder)
         except Failure as error:

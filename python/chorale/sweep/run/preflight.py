@@ -57,7 +57,7 @@ def check_allocation(work: Work, planned: Sequence[Cell]) -> None:
 
 def check_build(settings: Any, cells: Sequence[Cell]) -> None:
     """Raise Failure if the options or the build rule out some of these cells on any cluster."""
-    measured = [cell for cell in cells if cell.mode.trains]
+    measured = [cell for cell in cells if cell.mode.trains_model]
     if not measured:
         return
     program_folder = glob.escape(os.path.dirname(settings.program.path))
@@ -129,7 +129,7 @@ def check_gpus(settings: Any, cells: Sequence[Cell]) -> None:
     """
     cluster = settings.cluster
     options = settings.options
-    counts = [cell.workers for cell in cells if cell.mode.trains]
+    counts = [cell.workers for cell in cells if cell.mode.trains_model]
     if not cluster.cuda or not counts:
         return
     # The job on one node vouches for the larger jobs, so it fills its node as far as they will.

@@ -23,7 +23,7 @@ from ..grid.describe import describe, folder_of
 from ..grid.settings import Settings
 from ..running import result_of
 from ..store.cell_rows import Fields
-from . import interval, limits, turns
+from . import interval, limits, script_runs, turns
 
 IN_MEMORY = ("synthetic", "idx", "cifar")  # These formats of data sets are not read image by image.
 
@@ -52,8 +52,17 @@ class Timer:
         summary = result.runs[0].summary
         if cell.workers > 1 and cell.mode.has_peers:  # Only now are the platform's nodes known.
             settings.forms.prove(commands.full_spec(settings, cell), summary["nodes"])
-        fields = {**_time_fields(settings, cell, result), **_run_fields(settings, cell, summary)}
+        fields = _time_fields(settings, cell, result)
         fields.update(warmup_steps=steps.untimed, steps=steps.timed)
+        self._latest_baseline[_without_link(cell.baseline)] = (result.bases or result.runs)[-1]
+        if cell.mode.runs_script:
+            fields.update(script_runs.fields_of(settings, cell, summary, fields))
+            if cell.link:
+                _add_prediction(settings, cell, {}, fields)
+            return fields
+        fields.update(_run_fields(settings, cell, summary))
+        for name in "compute_ms", "comm_ms", "exposed_ms":
+            fields[name] = fmean(run.summary[name] for run in result.runs)
         if cell.mode.is_predicted:
             _add_prediction(settings, cell, summary, fields)
         if cell.mode.trains:
@@ -66,7 +75,6 @@ class Timer:
             limits.mark(fields, limits.PROCESSORS, _processor_limit(settings, cell, steps, fields))
         limits.mark_host(settings, cell, result, fields)
         limits.mark_fallbacks(result, fields)
-        self._latest_baseline[_without_link(cell.baseline)] = (result.bases or result.runs)[-1]
         return fields
 
     def _run_in_turns(self, cell: Cell, steps: Steps) -> turns.Result:
@@ -109,7 +117,7 @@ class Timer:
         file cache cold.
         """
         run = _train(self._settings, cell, out, steps)
-        reads_files = cell.mode.trains and run.summary["data"]["format"] not in IN_MEMORY
+        reads_files = cell.mode.trains_model and run.summary["data"]["format"] not in IN_MEMORY
         if not reads_files or self._cached_steps.get(cell.workers, 0) >= sum(steps):
             return run
         self._cached_steps[cell.workers] = sum(steps)
@@ -121,10 +129,14 @@ def _train(settings: Settings, cell: Cell, out: str, steps: Steps) -> turns.Run:
     command = commands.train_command(settings, cell, out, steps)
     if settings.cluster:
         watch = None
-        summary = settings.cluster.run(command, out, cell.workers)
+        summary = settings.cluster.run(command, out, cell.workers, cell.mode.runs_script)
     else:
         watch = turns.Watch()
-        summary = result_of(command, f"{out}.log")
+        summary = result_of(command, f"{out}.log", out if cell.mode.runs_script else None)
+    if cell.mode.runs_script:
+        script_runs.check_device(settings, summary)
+    if cell.mode.runs_script and cell.workers == 1:
+        script_runs.keep_profile(settings, out)
     connections.remember(settings, summary, len(settings.node_sizes(cell)), cell.link_name)
     with open(os.path.join(out, "metrics.jsonl"), encoding="utf-8") as file:
         times_ms = [json.loads(line)["step_ms"] for line in file]
@@ -156,8 +168,6 @@ def _time_fields(settings: Settings, cell: Cell, result: turns.Result) -> Fields
         "doubt": result.doubts(should_scale_fully, crowd),
         "limited_by": limits.PROCESSORS if crowd else "",
     }
-    for name in "compute_ms", "comm_ms", "exposed_ms":
-        fields[name] = fmean(run.summary[name] for run in runs)
     for name in turns.CORES:
         fields[f"cores_{name}"] = fmean(getattr(run, name) for run in runs)
     if settings.cluster:  # The load of other programs is known only on this host.
@@ -198,9 +208,11 @@ def _add_prediction(
     settings: Settings, cell: Cell, summary: Mapping[str, Any], fields: Fields
 ) -> None:
     """Simulate the emulated hosts or peers, with the pipeline that the workers have reported."""
-    if _has_faults(settings, cell) or settings.uses_library(cell):
+    lacks_model = settings.uses_library(cell) and not cell.mode.runs_script
+    if _has_faults(settings, cell) or lacks_model:
         return
-    pipeline = {name: summary[name] for name in ("segment", "window") if summary[name] is not None}
+    stated = [name for name in ("segment", "window") if summary.get(name) is not None]
+    pipeline = {name: summary[name] for name in stated}
     if summary.get("connections"):
         pipeline["connections"] = summary["connections"]
     words = [*commands.sim_words(settings, cell, pipeline), "--whole-tensors", "--json"]

@@ -53,11 +53,12 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
     efficiency = result["images_per_s"] / (cell.workers * baseline_images_per_s)
     # The simulator reports only the mean, which is no quantile if the steps of a round differ.
     quantile_ms = result["step_ms"] if result["cycle_period"] == 1 else None
+    script_name = settings.script.name if settings.script else ""
     times = ("images_per_s", "step_ms", "compute_ms", "exposed_ms")
     exchange = ("bytes_sent_per_step", "bucket_bytes", "overlap", "connections", "segment")
     return {
         **{name: result[name] for name in (*times, *exchange, "image_size")},
-        "model": model_size.name(settings.options) or result["model"],
+        "model": script_name or model_size.name(settings.options) or result["model"],
         "step_ms_p50": quantile_ms,
         "step_ms_p99": quantile_ms,
         "step_ms_ci95": 0.0,  # The simulator is deterministic.

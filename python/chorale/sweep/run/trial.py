@@ -28,7 +28,8 @@ def _train(settings: Any, spec: str, workers: int, folder_name: str) -> Any:
     """Return the summary of the step. Raises Failure."""
     out = os.path.join(os.path.dirname(settings.program.path), folder_name)
     words = ["train", f"--allreduce={spec}", *STEP, f"--out={out}", "--json"]
-    names = (*GPU_OPTIONS, *NETWORK_OPTIONS) if settings.cluster.cuda else NETWORK_OPTIONS
+    is_on_gpus = settings.cluster.cuda and not settings.script  # A script needs no cuDNN module.
+    names = (*GPU_OPTIONS, *NETWORK_OPTIONS) if is_on_gpus else NETWORK_OPTIONS
     words += [f"--{name}={settings.options[name]}" for name in names if settings.options[name]]
     nodes = len(settings.cluster.nodes(workers))
     words += connections.words(settings, nodes)

@@ -58,7 +58,7 @@ def _fields_of_workers(settings: Settings, cell: Cell) -> Fields:
         "link": cell.link_name,
         "launcher": settings.hosts.name if cell.link else settings.launcher(cell).name,
         "hosts": "" if settings.cluster else settings.host,
-        "data": data_name if cell.mode.trains else "",
+        "data": data_name if cell.mode.trains_model else "",
         "platform": stem(settings.platforms[cell.platform].source) if cell.mode.has_peers else "",
     }
 
@@ -105,7 +105,7 @@ def _exchange_fields(settings: Settings, cell: Cell, results: Fields) -> Fields:
     if cell.workers == 1 or not (has_auto or settings.forms.has_pages(wire)):
         return {"decided": None, "wire_sum_error": None}
     known = results
-    if not cell.mode.trains or cell.mode.has_peers:
+    if not cell.mode.trains_model or cell.mode.has_peers:
         words = commands.exchange_words(settings, cell, wire, results["bucket_bytes"])
         known = settings.forms.exchange(spec, words)
     decided = known.get("decided") if has_auto else None

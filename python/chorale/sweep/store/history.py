@@ -7,17 +7,22 @@ fields `format` and `commands`, which lists the folder's commands with the lates
   options   the text of each option that holds anywhere, by its name
   inputs    for `platform` and `profile`: a list of bundled names, bandwidths and paths of copies
   launcher  the kind of launcher that started its workers
+  script    the words after `--`, if there are any
+
+The options have the names of plug-ins, whose files are in plugins/. Neither these nor a script run
+again unless the user names them.
 
 Of a command that a release without this file has run, only the first field is known.
 """
 
 from __future__ import annotations
 
+import glob
 import os
 import shlex
 from typing import Any, Sequence
 
-from chorale._common import outputs
+from chorale._common import outputs, plugins
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.lab.options import FLAG, Values
@@ -25,7 +30,7 @@ from chorale.results import runs
 from chorale.results.text.ranking import printable
 
 from .. import json_files
-from ..command_line.options import usage_error, whole_command
+from ..command_line.options import WITH_PLUGINS, usage_error, whole_command
 from ..command_line.setting_table import SETTINGS
 from ..command_line.values import stem
 from ..grid import origin
@@ -33,7 +38,7 @@ from ..grid.settings import Copy, Settings
 from ..running import log
 
 FILE = "commands.json"
-FORMAT = 1
+FORMAT = 2  # Format 1 has no scripts and no plug-ins.
 INPUTS = "inputs"
 RELEASE_ENTRY = "defaults"  # Among the options, this names the release that ran the command.
 FIRST_RECORDING_RELEASE = "0.8.0"
@@ -53,7 +58,7 @@ def _stored(folder: str) -> list[dict[str, Any]]:
     document = runs.json_object(path)
     commands = document.get("commands")
     is_list = isinstance(commands, list) and all(isinstance(each, dict) for each in commands)
-    if document.get("format") != FORMAT or not is_list:
+    if document.get("format") not in (1, FORMAT) or not is_list:
         raise Failure(f"{path}: damaged, or from a newer chorale: upgrade, or move the file away")
     return document["commands"]
 
@@ -69,7 +74,7 @@ def _kept(settings: Settings, kind: str, source: str, copy: Copy) -> str:
     checksum = copy.fingerprint.rpartition("@")[2]
     name = os.path.join(INPUTS, checksum, os.path.basename(copy.path))
     os.makedirs(os.path.join(settings.folder, INPUTS, checksum), exist_ok=True)
-    outputs.write_measured(os.path.join(settings.folder, name), origin.read(copy.path))
+    outputs.write_measured(os.path.join(settings.folder, name), origin.read(copy.original))
     return name
 
 
@@ -94,6 +99,7 @@ def _record(settings: Settings, argv: Sequence[str]) -> dict[str, Any]:
         "options": texts,
         "inputs": inputs,
         "launcher": settings.cluster.name if settings.cluster else "local",
+        **({"script": options["script"]} if options["script"] else {}),
     }
 
 
@@ -118,6 +124,7 @@ class Recorder:
         record = _record(self._settings, self._argv)
         typed = {"command": record["command"]}
         self._store([*(each for each in self._earlier if {**each, **typed} != record), record])
+        plugins.keep(self._settings.folder)
         self._is_added = True
 
 
@@ -138,7 +145,22 @@ def _name_both_models(texts: dict[str, str]) -> None:
         texts.setdefault("profile", str(SETTINGS["profile"].default))
 
 
-def _arguments(record: dict[str, Any], folder: str, typed: dict[str, str]) -> list[str]:
+def _refuse_unnamed_code(record: dict[str, Any], texts: dict[str, str], options: Values) -> None:
+    folder = options["recompute"]
+    if record.get("script") and not options["script"]:
+        script = printable(shlex.join(record["script"]))
+        usage_error(f"--recompute: {folder} has timed a script: if you trust it, add -- {script}")
+    named = [text for name, text in texts.items() if name in WITH_PLUGINS]
+    for name in {found[0] for found in plugins.NAME.finditer(" ".join(named))}:
+        if name not in plugins.loaded():
+            copy = os.path.join(folder, plugins.FOLDER, name)
+            files = glob.glob(os.path.join(glob.escape(copy), "*.[cs]*")) or [f"{copy}/FILE"]
+            cure = f"if you trust it, add --plugin={shlex.quote(files[0])}"
+            usage_error(printable(f"--recompute: {folder} has used the plug-in {name}: {cure}"))
+
+
+def _arguments(record: dict[str, Any], options: Values) -> list[str]:
+    folder, typed = options["recompute"], options["typed"]
     stored = dict(record["options"])
     release = stored.pop(RELEASE_ENTRY)
     if release != runs.RELEASE:
@@ -157,11 +179,13 @@ def _arguments(record: dict[str, Any], folder: str, typed: dict[str, str]) -> li
         usage_error(f"--recompute: some of {folder} ran on a cluster: add your own --launcher")
     for name, text in typed.items():
         is_for_clusters = name == "launcher" or bool(SETTINGS[name].launchers)
-        if name != "recompute" and (ran_on_cluster or not is_for_clusters):
+        if name not in ("recompute", "plugin") and (ran_on_cluster or not is_for_clusters):
             texts[name] = text
+    _refuse_unnamed_code(record, texts, options)
+    script = ["--", *options["script"]] if record.get("script") else []
     # With --results in front, a command still counts as one of sweep.sh.
     names = sorted(texts, key=lambda name: name != "results")
-    return [word for name in names for word in _words(name, texts[name])]
+    return [*(word for name in names for word in _words(name, texts[name])), *script]
 
 
 def commands_of(options: Values) -> list[list[str]]:
@@ -181,7 +205,7 @@ def commands_of(options: Values) -> list[list[str]]:
             command = record.get("command")
             log(f"warning: an earlier release kept no inputs, so this skips {command!r}")
     try:
-        return [_arguments(record, folder, options["typed"]) for record in complete]
+        return [_arguments(record, options) for record in complete]
     except (KeyError, TypeError, AttributeError):
         path = os.path.join(folder, FILE)
         raise Failure(f"{path}: damaged, or from a newer chorale: upgrade chorale") from None
