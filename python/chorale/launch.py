@@ -62,7 +62,7 @@ def _parser() -> _command.Parser:
     )
     parser.add_argument(
         "--seed",
-        type=_command.positive,
+        type=_command.seed,
         default=1,
         metavar="N",
         help="seed for the method's random partners; it does not seed the script (default 1)",

@@ -65,7 +65,7 @@ class Copies(PluginCase):
             self.assertAlmostEqual(ratio, 1, delta=0.2)
 
     def test_the_error_of_8_bits_is_that_of_uniform_rounding(self):
-        """The largest of 256 normal values is about 3 deviations, and a ring on 5 rounds 3 times."""
+        """The largest of 256 normal values is about 3 deviations. A ring on 5 rounds 3 times."""
         expected = 3 * (3.0 / 127) ** 2 / 12
         self.assertAlmostEqual(self.sum_error("eight.c", 5) / expected, 1, delta=0.15)
 

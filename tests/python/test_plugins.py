@@ -78,7 +78,7 @@ class Sweeps(ScriptCase):
 
     def test_an_endless_script_is_timed_and_simulated(self):
         line = f"{SWEEP} mine.c,gossip -n 3 --platform=ethernet-1g --gpus-per-node=1 --batch=5"
-        words = ["--entry=ring --wire=eight.c", "--", "train.py", "--batch={batch}"]
+        words = ["--entry=ring --wire=eight.c", "--seed=0", "--", "train.py", "--batch={batch}"]
         self.chorale(line, *words)
         rows = {(row["mode"], row["allreduce"].partition("@")[0]): row for row in self.rows("r")}
         names = "ddp", "mine", "gossip", "ring"
@@ -115,6 +115,7 @@ class Sweeps(ScriptCase):
         for words, cause in (
             ("--model=cnn -- train.py", "--model does not apply"),
             ("--batch=4 -- train.py", "{batch} to the script"),
+            ("--timing-skip=0 -- train.py", "use 1 or more"),
             ("-- train.py --lr={lr}", "{lr} has no value"),
             ("--modes=replayed -- train.py", "modes measured and simulated"),
             ("-- absent.py", "no such file"),

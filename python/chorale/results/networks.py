@@ -427,7 +427,7 @@ def group(rows: Iterable[Row], name: str = "", latest_keys: Collection[str] = ()
 
 
 def _without_earlier_plugins(rows: list[Row], latest_keys: Collection[str]) -> list[Row]:
-    """An edited plug-in replaces its earlier versions, unless the latest sweep has used them too."""
+    """An edited plug-in replaces its earlier versions, unless the latest sweep used them too."""
 
     def plugins_of(key: str) -> set[str]:
         parts = {"spec": key.partition(" ")[0], **released.settings_of(key)}

@@ -33,13 +33,22 @@ def number(text: str) -> float:
     return value.value
 
 
-def positive(text: str) -> int:
-    """Read an option's value as a positive integer."""
+def _integer(text: str, least: int) -> int:
     with contextlib.suppress(argparse.ArgumentTypeError):
         value = number(text)
-        if value.is_integer() and 1 <= value <= _LARGEST_INT:
+        if value.is_integer() and least <= value <= _LARGEST_INT:
             return int(value)
-    raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {_LARGEST_INT}")
+    raise argparse.ArgumentTypeError(f"{text!r} is not an integer from {least} to {_LARGEST_INT}")
+
+
+def positive(text: str) -> int:
+    """Read an option's value as a positive integer."""
+    return _integer(text, 1)
+
+
+def seed(text: str) -> int:
+    """Read an option's value as a seed, which may be 0."""
+    return _integer(text, 0)
 
 
 def _replica_option(text: str) -> str:

@@ -14,8 +14,7 @@ import shlex
 from statistics import median
 from typing import Iterable
 
-from chorale._common import outputs
-from chorale._common import plugins
+from chorale._common import outputs, plugins
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.lock import Lock
 from chorale.lab import tables

@@ -31,6 +31,8 @@ def misuse(options: Options) -> str:
         return f"--{name} does not apply to a script: leave it out, or pass it after the script"
     if "modes" in given and not set(options["modes"]) <= set(MODES):
         return "a script has the modes measured and simulated: for emulated hosts, add --link"
+    if options["timing-skip"] == 0:
+        return "--timing-skip=0 would time the script's start as a step: use 1 or more"
     used = placeholders(*words)
     for name in sorted(used.difference(PLACEHOLDERS)):
         known = ", ".join(f"{{{each}}}" for each in PLACEHOLDERS)

@@ -149,7 +149,7 @@ RESULTS = [
     ),
     Setting(
         "plugin",
-        "with --recompute: the file of a plug-in that the stored commands may load; may be repeated",
+        "with --recompute: a plug-in file that the stored commands may load; may be repeated",
         effect=scopes.RECOMPUTES,
         is_local=True,
         joiner=",",

@@ -98,7 +98,8 @@ def _script_command(settings: Settings, cell: Cell, out: str, steps: Steps) -> l
     options = {
         "allreduce": "synchronous" if is_plain else full_spec(settings, cell),
         "wire": None if is_plain else described.get("wire"),
-        **{name: described.get(name) for name in ("threads", "interface", "seed")},
+        **{name: described.get(name) for name in ("threads", "interface")},
+        "seed": str(settings.options["seed"]),
         **{name: settings.options[name] for name in ("transport", "connections")},
         "per-node": launcher.per_node if isinstance(launcher, Local) else None,
         "timed-from": steps.untimed,

@@ -115,7 +115,8 @@ def _add_workload(settings: Settings, description: Description) -> None:
     if "data" in description.parts:
         train["data"] = settings.options["data"]
 
-    sim["platform"] = settings.platform_files[cell.platform].path
+    platform = settings.platform_files[cell.platform]
+    sim["platform"] = platform.path if "latency" in description.parts else platform.original
     if settings.nodes(cell):
         sim["nodes"] = settings.nodes(cell)
     if is_simulated and model_size.is_given(settings.options):

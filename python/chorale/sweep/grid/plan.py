@@ -40,7 +40,7 @@ def _counts_on_this_host(options: Options, mode: Mode) -> list[int]:
 
 
 def counts_of(options: Options, cluster: Cluster | None) -> Counts:
-    counts = {}
+    counts: Counts = {}
     for mode in modes.of_options(options):
         if mode.runs_script and options["only-profiles"]:
             counts[mode] = []

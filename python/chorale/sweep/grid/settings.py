@@ -86,7 +86,7 @@ class Settings:
             self.script = Script(options, *host_and_threads)
             path = self.script.profile
             self.profile = Copy(path, self.script.profile_checksum, path)
-            self.alone = {"batch": 1, "trained_by": runs.SCRIPT_LAUNCHER}
+            self.alone: dict[str, Any] = {"batch": 1, "trained_by": runs.SCRIPT_LAUNCHER}
         else:
             self.profile = self._copy_profile()
             self.alone = origin.alone(self.profile.path)  # one worker's step with the defaults
