@@ -11,9 +11,10 @@
 #include "base/rng.h"
 
 constexpr size_t LONGEST = 2 * CODEC_PAGE_MOST + 3;
-constexpr size_t SAMPLE = 1 << 15;                    /* values whose rounding is measured */
-constexpr size_t MARGIN = 2 * SAMPLE * sizeof(float); /* bytes on either side of a buffer, which absorb an overrun */
-constexpr size_t WATCHED = 256;                       /* of those bytes */
+constexpr size_t SAMPLE = 1 << 15;           /* values whose rounding is measured */
+constexpr size_t MARGIN_VALUES = 2 * SAMPLE; /* on either side of a buffer, where they absorb an overrun */
+constexpr size_t MARGIN = MARGIN_VALUES * sizeof(float);
+constexpr size_t WATCHED = 256; /* of those bytes */
 constexpr unsigned char FILL = 0xa5;
 constexpr int HOPS = 64; /* of the measured sum */
 constexpr uint64_t KEY = 1;
@@ -260,8 +261,8 @@ static enum status measure_rounding(const struct trial *trial, struct codec_roun
 
 static enum status new_buffer(struct trial *trial, float **buffer)
 {
-    TRY(NEW_IN(&trial->memory, *buffer, 3 * MARGIN / sizeof(float)));
-    *buffer += MARGIN / sizeof(float);
+    TRY(NEW_IN(&trial->memory, *buffer, 3 * MARGIN_VALUES));
+    *buffer += MARGIN_VALUES;
     return STATUS_OK;
 }
 
