@@ -80,6 +80,8 @@ FIXTURES = [
     f"{IMAGE_SET} --data=pets --save=pets.safetensors --out=tame",
     "LC_ALL=C sed s/chorale_model/unknown_model/ pets.safetensors >foreign.safetensors",
     "echo allreduce,workers,bytes,time_us >empty.csv",
+    'cp "$SOURCE"/algos/algorithms/ring.c mine.c && cp "$SOURCE"/algos/codecs/mxfp4.c four.c',
+    "echo allreduce=./mine.c >mine.c.txt",
     "cp -r digits damaged && truncate -s 100 damaged/train-images-idx3-ubyte",
     "printf 'bytes,time_us\\n1024,10\\n65536,40\\n1048576,500\\n16777216,8000\\n' >times.csv",
 ]
@@ -92,6 +94,13 @@ UNKNOWN_WORDS = [
     ("chorale explain | --verbose", r"option (--verbose): leave it out", REMOVE),
     ("chorale | version", r"mean (--version)\?"),
     ("chorale platforms", r"as in (chorale list \w+)", WHOLE),
+]
+
+COMPILING = f'XDG_CACHE_HOME="$PWD" {TRAIN}'
+PLUG_INS = [
+    (f"{COMPILING} | --allreduce=four.c", r"pass it to (--wire)", "{kept} {}=four.c"),
+    (f"{COMPILING} | --wire=mine.c", r"pass it to (--allreduce)", "{kept} {}=mine.c"),
+    (f"{COMPILING} --recipe=./mine.c.txt", r"pass it to (--allreduce) or", "{kept} {}=./mine.c"),
 ]
 
 MISSING = [
@@ -432,3 +441,4 @@ MPI_CASES = [
 ]
 
 CASES = UNKNOWN_WORDS + MISSING + LAYOUTS + EXCHANGES + PREDICTIONS + TRAININGS + OTHERS + DEVICES
+CASES += PLUG_INS

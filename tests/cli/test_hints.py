@@ -35,7 +35,7 @@ PROPOSAL = re.compile(
 # Options of other programs, which some messages name.
 OTHER_PROGRAMS = re.compile(
     r"ulimit -\w|docker run [^)]*|container with \S+|srun --mpi=\w+|Slurm, use \S+|tar --sort"
-    r"|torchrun --no-python|^curl .*|^wget .*|simulate --profile-out|--wrappers-last"
+    r"|torchrun --no-python|^curl .*|^wget .*|simulate --profile-out|--wrappers-last|-Wl,\S+"
 )
 # The commands that can print a file's messages. Every command may print those of other files.
 PRINTERS = {
