@@ -5,8 +5,8 @@
  *
  * There are three kinds of lossy formats:
  *  - f16 and bf16 round each element and work with every schedule.
- *  - Formats with pages encode a fixed number of values at a time, and work with every allreduce of gradients. They
- *    encode only the messages between nodes (algos/interpreter/paging.h).
+ *  - Formats with pages encode a fixed number of values at a time, and work with every allreduce of gradients and with
+ *    gossip. They encode only the messages between nodes (algos/interpreter/paging.h).
  *  - The others need error feedback, which adds the encoding error to the next input. They work only with schedules
  *    that send no partial sums. */
 #ifndef CHORALE_ALGOS_CODEC_H
@@ -60,7 +60,8 @@ struct codec {
 
     /* The remaining fields are for formats with pages. Each page is encoded by itself, without `key` or any state, and
      * only the last page of a call may be short. The encoding of a call is that of its pages, one after another, so
-     * bound() is the sum over the pages. The caller checks `length`. Bytes and values may have any alignment. */
+     * bound() is the sum over the pages. The caller checks `length`. Bytes and values may have any alignment.
+     * To round stochastically, take the seed from a hash of the page's values. */
 
     size_t page; /* values per page: a power of two from 2 to CODEC_PAGE_MOST; 0 for a format without pages */
     /* The effect of one encoding. If it is NULL, no error is predicted, and no schedule is refused for its error. */

@@ -6,6 +6,7 @@
 
 #include "algos/codec.h"
 #include "algos/explain/explain_method.h"
+#include "algos/plugin.h"
 #include "algos/suggest.h"
 #include "base/names.h"
 #include "cli/common/program.h"
@@ -219,10 +220,15 @@ static json_t *gatherings_json(void)
 
 static json_t *codec_json(const struct codec *codec)
 {
-    return json_pack("{s:s, s:s, s:s, s:b, s:b, s:i, s:o}", "name", codec->name, "summary", or_empty(codec->summary),
-                     "source", or_empty(codec->source), "lossless", (codec->traits & CODEC_LOSSLESS) != 0,
-                     "closed_under_sum", (codec->traits & CODEC_CLOSED_UNDER_SUM) != 0, "page", (int)codec->page,
-                     "options", options_json(codec->options));
+    const struct plugin *plugin = codec->plugin;
+    json_t *speed = plugin == nullptr ? nullptr
+                                      : json_pack("{s:s, s:f, s:f}", "reference", plugin->reference->name, "encode",
+                                                  plugin->encode_ratio, "decode", plugin->decode_ratio);
+    return json_pack("{s:s, s:s, s:s, s:b, s:b, s:i, s:o, s:o*}", "name", codec->name, "summary",
+                     or_empty(codec->summary), "source", or_empty(codec->source), "lossless",
+                     (codec->traits & CODEC_LOSSLESS) != 0, "closed_under_sum",
+                     (codec->traits & CODEC_CLOSED_UNDER_SUM) != 0, "page", (int)codec->page, "options",
+                     options_json(codec->options), "relative_times", speed);
 }
 
 static json_t *wire_formats_json(void)
@@ -297,7 +303,10 @@ static void add_details(struct text *text, const json_t *entry)
     const json_t *list = json_object_get(entry, "traits");
     for (size_t i = 0; i < json_array_size(list); i++)
         text_addf(&traits, "%s%s", i > 0 ? ", " : "", json_string_value(json_array_get(list, i)));
-    if (json_is_false(json_object_get(entry, "closed_under_sum")))
+    const bool has_pages = json_integer_value(json_object_get(entry, "page")) > 0;
+    if (has_pages)
+        text_add(&traits, "encodes only between nodes");
+    else if (json_is_false(json_object_get(entry, "closed_under_sum")))
         text_add(&traits, "needs an algorithm with whole-inputs");
     add_line(text, 6, "aliases", field(entry, "aliases"));
     add_line(text, 6, "spec", field(entry, "spec"));
@@ -308,7 +317,12 @@ static void add_details(struct text *text, const json_t *entry)
     if (json_object_get(entry, "vectors") != nullptr)
         text_addf(text, "      %-*s %d vectors of the model's size, with SGD\n", SUMMARY_COLUMN - 7, "memory",
                   (int)json_integer_value(json_object_get(entry, "vectors")));
-    if (json_integer_value(json_object_get(entry, "page")) > 0)
+    const json_t *times = json_object_get(entry, "relative_times");
+    if (times != nullptr)
+        text_addf(text, "      %-*s encoding takes %.2g and decoding %.2g times as long as with %s\n",
+                  SUMMARY_COLUMN - 7, "measured", json_real_value(json_object_get(times, "encode")),
+                  json_real_value(json_object_get(times, "decode")), field(times, "reference"));
+    if (has_pages)
         add_line(text, 6, "memory",
                  "in gossip, each node keeps a model per turn of the graph, and one more per sender in that turn");
     add_options(text, json_object_get(entry, "options"));

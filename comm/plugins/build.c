@@ -27,7 +27,7 @@ static const char script[] =
     "cd \"$1/" BUILD_SOURCES "\" || exit 1\n"
     "version=$(${CC:-cc} -dumpversion 2>/dev/null) || exit 90\n"
     "[ \"${version%%.*}\" -ge 16 ] 2>/dev/null || exit 91\n"
-    "exec ${CC:-cc} -std=c23 -O3 -ffp-contract=off -Wall -Wno-psabi -D_POSIX_C_SOURCE=200809L -I../include -fPIC "
+    "exec ${CC:-cc} -std=c23 -O3 -g -ffp-contract=off -Wall -Wno-psabi -D_POSIX_C_SOURCE=200809L -I../include -fPIC "
     "-shared "
     "\"./$3\" -Wl,--no-as-needed \"$4\" -lm -Wl,-z,defs,-Bsymbolic,-soname,\"$2\" -o ../" BUILD_LIBRARY
     " </dev/null >&2";

@@ -11,7 +11,8 @@
 
 constexpr size_t SEGMENT = 1 << 15; /* values */
 constexpr size_t SEGMENTS = 8;
-constexpr int TURNS = 7;
+constexpr int LEAST_TURNS = 3;
+constexpr double SECONDS = 0.4; /* long enough to include quiet moments on a busy machine */
 
 struct times {
     double encode, decode;
@@ -22,19 +23,16 @@ struct buffers {
     unsigned char *bytes;
 };
 
-/* Disturbances only add time, so *least keeps the fastest turn. */
+/* Disturbances only add time, so *least keeps the fastest calls. */
 static enum status time_turn(const struct wire_format *format, const struct buffers *buffers, struct times *least)
 {
-    struct times turn = {};
     for (size_t k = 0; k < SEGMENTS; k++) {
         const double start = clock_seconds();
         const size_t length = wire_format_encode(format, k, buffers->values + k * SEGMENT, SEGMENT, buffers->bytes);
         const double middle = clock_seconds();
         TRY(wire_format_decode(format, buffers->bytes, length, buffers->decoded, SEGMENT));
-        turn.encode += middle - start;
-        turn.decode += clock_seconds() - middle;
+        *least = (struct times){fmin(least->encode, middle - start), fmin(least->decode, clock_seconds() - middle)};
     }
-    *least = (struct times){fmin(least->encode, turn.encode), fmin(least->decode, turn.decode)};
     return STATUS_OK;
 }
 
@@ -52,7 +50,8 @@ static enum status measure(const struct plugin *plugin, struct times *ratios)
     TRY_TO(done,
            NEW_IN(&memory, buffers.bytes, wire_format_bound(&own, SEGMENT) + wire_format_bound(&bundled, SEGMENT)));
     rng_fill_normal(buffers.values, SEGMENTS * SEGMENT, 1e-2, 1);
-    for (int turn = 0; turn < TURNS; turn++) {
+    const double end = clock_seconds() + SECONDS;
+    for (int turn = 0; turn < LEAST_TURNS || clock_seconds() < end; turn++) {
         TRY_TO(done, time_turn(&own, &buffers, &own_s));
         TRY_TO(done, time_turn(&bundled, &buffers, &bundled_s));
     }

@@ -64,6 +64,13 @@ class Copies(PluginCase):
             ratio = self.sum_error("copy.c", nodes) / self.sum_error("mxfp4", nodes)
             self.assertAlmostEqual(ratio, 1, delta=0.2)
 
+    def test_the_list_shows_the_measured_speed(self):
+        said = self.chorale("list eight.c").stdout
+        self.assertRegex(
+            said, r"encoding takes [\d.]+ and decoding [\d.]+ times as long as with mxfp4"
+        )
+        self.assertNotIn("whole-inputs", said)
+
     def test_the_error_of_8_bits_is_that_of_uniform_rounding(self):
         """The largest of 256 normal values is about 3 deviations. A ring on 5 rounds 3 times."""
         expected = 3 * (3.0 / 127) ** 2 / 12

@@ -2,6 +2,7 @@
 
 import copy
 import itertools
+import os
 import random
 import re
 import shutil
@@ -117,6 +118,16 @@ class Keys(stand_ins.InWorld):
         changes = [{}, {}, *({name: value} for name, value in other.items())]
         keys = [key_of(self.settings(**each), Cell(MEASURED, "ring", 2)) for each in changes]
         self.assertEqual((keys[0], len(set(keys))), (keys[1], 6))
+
+    def test_the_programs_libraries_may_have_spaces_in_their_paths(self):
+        usual = origin.libraries(origin.BUILT)
+        (libm,) = (path for path in usual if "/libm.so" in path)
+        folder = os.path.abspath("my (0x) libraries")
+        os.mkdir(folder)
+        copied = shutil.copy(libm, folder)
+        with mock.patch.dict(os.environ, LD_LIBRARY_PATH=folder):
+            found = origin.libraries(origin.BUILT)
+        self.assertEqual(found, [copied if path == libm else path for path in usual])
 
     def test_key_covers_the_emulated_hosts(self):
         cell = Cell(EMULATED, "ring", 6, 1e9)

@@ -1,6 +1,7 @@
 """Plug-ins in sweeps and studies, and folders that name plug-ins of their own."""
 
 import json
+import re
 import shutil
 
 from tests.plugin_files import FORGETFUL, RING, TELLTALE, TUTORIAL, PluginCase
@@ -40,6 +41,12 @@ class Sweeps(PluginCase):
         second = self.name_of("mine.c")
         self.assertEqual([row["allreduce"] for row in self.rows("r")], [first, "ring", second])
         self.assertEqual(self.ranked("r"), {second, "ring"})
+        self.chorale("plot r -o table.md --curves=mine --rename=mine=Ours")
+        table = (self.folder / "table.md").read_text()
+        self.assertEqual(re.findall(r"(?m)^\| *(Ours|ring|mine)", table), ["Ours"])
+        flags = re.findall(r"--plugin=\S+", self.refusal("sweep --recompute=r --out=again"))
+        self.assertEqual(len(flags), 2)
+        self.chorale("sweep --recompute=r --out=again", *flags)
         self.chorale(f"{SWEEP} --out=r mine.c,r/plugins/{first}/mine.c")
         self.assertEqual(self.ranked("r"), {first, second, "ring"})
 

@@ -58,7 +58,8 @@ class WireReport:
         self._is_f16 = spec.parse(wire)[0] == "f16" and group.size > 1
         self.sent_wire = "f32" if is_groups and _traffic.stays_within_node(group, wire) else wire
         if group.rank == 0 and self.sent_wire != wire:
-            print_once(f"{wire} encodes only between nodes, so the workers of this one send f32")
+            cause = f"{wire} encodes only between nodes, so the workers of this one send f32"
+            print_once(f"{cause}: to try it here, give them different values of CHORALE_NODE")
         # Both count for each length of a vector.
         self._inspections: collections.Counter[int] = collections.Counter()
         self._losses: collections.Counter[int] = collections.Counter()

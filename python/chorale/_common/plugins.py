@@ -34,6 +34,11 @@ class Plugin(NamedTuple):
 _loaded: dict[str, Plugin] = {}
 
 
+def without_hashes(text: str) -> str:
+    """Call each plug-in in the text by its stem, which stays the same after an edit."""
+    return NAME.sub(r"\g<stem>", text)
+
+
 def _resolved(chorale: str, text: str) -> str:
     """The compiler and the program print their errors themselves. Exits after one."""
     command = [chorale, "parse", "plugins", text]

@@ -6,6 +6,7 @@ import dataclasses
 import re
 from typing import Any, NamedTuple, Sequence
 
+from chorale._common import plugins
 from chorale._common.errors import Failure
 from chorale.plots import canvas, efficiency, scaling
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
@@ -66,6 +67,9 @@ def _specs_named(text: str, known: Sequence[str]) -> list[str]:
     name = " ".join(text.split())
     if name in known:
         return [name]
+    by_stems = [spec for spec in known if plugins.without_hashes(spec) == name]
+    if by_stems:
+        return by_stems
     plain = [spec for spec in known if " " not in spec + name]
     by_alias = [spec for spec in plain if canvas.spec_in(spec) == canvas.spec_in(name)]
     if by_alias:

@@ -8,6 +8,7 @@ import math
 import re
 from typing import Any, Mapping, NamedTuple, Sequence
 
+from chorale._common import plugins
 from chorale.plots import canvas
 from chorale.plots.canvas import QUIET, Style
 from chorale.plots.fonts import LEADING, NO_BREAK_SPACE, SMALL, wrapped
@@ -185,6 +186,7 @@ def names_of(cells: Sequence[Cell], wording: Wording) -> dict[str, str]:
         names[cell.label] = _plain(name)
         marked = [cell.label, _plain(cell.label), names[cell.label]]
         spellings = [cell.spec, *(each.replace(INEXACT, "") for each in marked), *marked]
+        spellings += [plugins.without_hashes(each) for each in spellings]
         for own in names[cell.label], cell.label:
             wording.know_algorithm(own, spellings, INEXACT if cell.inexact else "")
         wording.know_algorithm(cell.spec, spellings, "")

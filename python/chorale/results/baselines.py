@@ -44,7 +44,7 @@ def unify(cells: Sequence[Cell]) -> None:
             _rebase(cell, baseline)
 
 
-def phrase(cells: Sequence[Cell]) -> str:
+def phrase(cells: Sequence[Cell], noun: str) -> str:
     """State the baseline of real runs, or return "" if they record none."""
     rates = dict.fromkeys(f"{cell.baseline:.4g}" for cell in _timed(cells))
-    return f"baseline {' or '.join(rates)} samples/s" if rates else ""
+    return f"baseline {' or '.join(rates)} {noun}/s" if rates else ""

@@ -198,7 +198,7 @@ class Network:
             self._transport_phrase(),
             *self._library_phrases(),
             *self._setting_phrases(),
-            baselines.phrase(self.cells),
+            baselines.phrase(self.cells, "samples" if self._batch_phrase() else "steps"),
         ]
         return f"{meaning}; {_listed(phrases)}"
 

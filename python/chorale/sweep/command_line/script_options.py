@@ -44,6 +44,10 @@ def misuse(options: Options) -> str:
 
 def apply(options: Options) -> None:
     """The simulations need the profile of a measured run, so the mode measured is always there."""
-    typed_modes = options["modes"] if "modes" in options["given"] else MODES
+    given = options["given"]
+    # The table of emulated hosts has their simulation, so no other network is of interest.
+    has_only_links = "link" in given and "platform" not in given
+    usual_modes = ["measured"] if has_only_links else MODES
+    typed_modes = options["modes"] if "modes" in given else usual_modes
     options["only-profiles"] = "measured" not in typed_modes
     options["modes"] = [mode for mode in MODES if mode in (*typed_modes, "measured")]

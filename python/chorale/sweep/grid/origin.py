@@ -52,7 +52,7 @@ def fingerprint(path):
 def libraries(program):
     """The shared libraries that a program is linked with. With this variable, the loader lists them and runs nothing."""
     listed = run([program], environment={**os.environ, "LD_TRACE_LOADED_OBJECTS": "1"})
-    return re.findall(r"(/\S+) \(0x", listed.stdout)
+    return re.findall(r"(?m)^\t(?:\S+ => )?(/.*) \(0x", listed.stdout)
 
 
 class Program:

@@ -145,18 +145,27 @@ def _name_both_models(texts: dict[str, str]) -> None:
         texts.setdefault("profile", str(SETTINGS["profile"].default))
 
 
-def _refuse_unnamed_code(record: dict[str, Any], texts: dict[str, str], options: Values) -> None:
+def _kept_plugin(folder: str, name: str) -> str:
+    copy = os.path.join(folder, plugins.FOLDER, name)
+    return next(glob.iglob(os.path.join(glob.escape(copy), "*.[cs]*")), f"{copy}/FILE")
+
+
+def _refuse_unnamed_code(records: Sequence[dict[str, Any]], options: Values) -> None:
     folder = options["recompute"]
-    if record.get("script") and not options["script"]:
-        script = printable(shlex.join(record["script"]))
-        usage_error(f"--recompute: {folder} has timed a script: if you trust it, add -- {script}")
-    named = [text for name, text in texts.items() if name in WITH_PLUGINS]
-    for name in {found[0] for found in plugins.NAME.finditer(" ".join(named))}:
-        if name not in plugins.loaded():
-            copy = os.path.join(folder, plugins.FOLDER, name)
-            files = glob.glob(os.path.join(glob.escape(copy), "*.[cs]*")) or [f"{copy}/FILE"]
-            cure = f"if you trust it, add --plugin={shlex.quote(files[0])}"
-            usage_error(printable(f"--recompute: {folder} has used the plug-in {name}: {cure}"))
+    named = []
+    for record in records:
+        if record.get("script") and not options["script"]:
+            script = printable(shlex.join(record["script"]))
+            usage_error(
+                f"--recompute: {folder} has timed a script: if you trust it, add -- {script}"
+            )
+        texts = {**record["options"], **options["typed"]}
+        named += [text for name, text in texts.items() if name in WITH_PLUGINS]
+    used = {found[0] for found in plugins.NAME.finditer(" ".join(named))}
+    flags = [f"--plugin={_kept_plugin(folder, name)}" for name in used - set(plugins.loaded())]
+    if flags:
+        cure = f"if you trust them, add {shlex.join(sorted(flags))}"
+        usage_error(printable(f"--recompute: {folder} has used plug-ins: {cure}"))
 
 
 def _arguments(record: dict[str, Any], options: Values) -> list[str]:
@@ -181,7 +190,6 @@ def _arguments(record: dict[str, Any], options: Values) -> list[str]:
         is_for_clusters = name == "launcher" or bool(SETTINGS[name].launchers)
         if name not in ("recompute", "plugin") and (ran_on_cluster or not is_for_clusters):
             texts[name] = text
-    _refuse_unnamed_code(record, texts, options)
     script = ["--", *options["script"]] if record.get("script") else []
     # With --results in front, a command still counts as one of sweep.sh.
     names = sorted(texts, key=lambda name: name != "results")
@@ -205,6 +213,7 @@ def commands_of(options: Values) -> list[list[str]]:
             command = record.get("command")
             log(f"warning: an earlier release kept no inputs, so this skips {command!r}")
     try:
+        _refuse_unnamed_code(complete, options)
         return [_arguments(record, options) for record in complete]
     except (KeyError, TypeError, AttributeError):
         path = os.path.join(folder, FILE)
