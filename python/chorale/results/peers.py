@@ -39,8 +39,12 @@ def apart(found: Sequence[Network]) -> list[Network]:
     return [network for network in found if not any(network is each for each in paired)]
 
 
+def replays(measured: Network) -> bool:
+    """False if the real worker has computed on a GPU."""
+    return measured.field("device").startswith("replay:")
+
+
 def meaning(measured: Network) -> str:
     """Say how such a network was measured."""
-    replays = measured.field("device").startswith("replay:")
-    computation = "replayed computation" if replays else "the real GPU"
+    computation = "replayed computation" if replays(measured) else "the real GPU"
     return f"one real worker among emulated peers, with {computation}"

@@ -50,8 +50,9 @@ def _efficiencies(measured: Network) -> str:
     figures = [
         f"{cell.spec.partition(':')[0]} {cell.percent(0)}{cell.mark}" for cell in cells if cell.ok
     ]
-    where = f"{measured.where}, {workers} workers"
-    return f"Measured on {where} ({peers.meaning(measured)}), %: {', '.join(figures)}."
+    where = f"{measured.where}, 1 worker and {workers - 1} emulated peers"
+    computation = "replayed" if peers.replays(measured) else "real GPU"
+    return f"Measured on {where} ({computation}), %: {', '.join(figures)}."
 
 
 def briefly(network: Network, found: Sequence[Network], pending: Sequence[Network]) -> str:
