@@ -498,16 +498,16 @@ static enum status parse_buffer(char *buffer, enum option_type type, int depth, 
 static enum status parse_at(const char *text, enum option_type type, int depth, struct spec *spec)
 {
     *spec = (struct spec){};
+    if (depth > MAX_NESTING)
+        return fail(STATUS_USAGE, "names are nested more than %d deep", MAX_NESTING);
     char *buffer = nullptr;
-    enum status status = depth > MAX_NESTING ? fail(STATUS_USAGE, "names are nested more than %d deep", MAX_NESTING)
-                                             : memory_string(&buffer, text);
-    if (status >= 0)
-        status = parse_buffer(name_unquote(buffer), type, depth, spec);
+    TRY(memory_string(&buffer, text));
+    enum status status = parse_buffer(name_unquote(buffer), type, depth, spec);
     free(buffer);
     if (status < 0)
         *spec = (struct spec){};
-    else if (spec->kind == SPEC_SCHEDULE && spec->algorithm == nullptr) /* SPEC_SCHEDULE is the zeroed kind */
-        unreachable();
+    assert(status < 0 || spec->algorithm != nullptr || spec->method != nullptr || spec->external != nullptr ||
+           spec->graph != nullptr || spec->gathering != nullptr);
     return status;
 }
 
