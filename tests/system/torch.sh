@@ -44,7 +44,7 @@ if [[ -n ${2-} ]]; then
     exit
 fi
 shows '^5 passed, 0 failed, 0 skipped' \
-    "$root/tests/system/card.sh" --small --program="$build/chorale" --torch="$newest" --out="$PWD/card" pytorch
+    "$root/tests/system/card.sh" --small --seconds=3600 --program="$build/chorale" --torch="$newest" --out="$PWD/card" pytorch
 "$newest" "$root/tests/python/run.py" "$build" test_backend test_torch. test_takeover test_trainers OwnState \
     test_saving.Distributed test_saving.Outputs fsdp2 between_pairs test_fake_cuda test_memory test_patches \
     test_sessions test_optimizers test_phases test_sites.Refusals
