@@ -1,6 +1,6 @@
 /* speed.h - measures how fast a plug-in's wire format is, for the simulator.
  *
- * It takes turns with a bundled format of the same kind, so the result depends little on this processor or its load. */
+ * It takes turns with a bundled format of the same kind. Other work on the core can still change the ratios. */
 #ifndef CHORALE_COMM_PLUGINS_SPEED_H
 #define CHORALE_COMM_PLUGINS_SPEED_H
 

@@ -151,10 +151,7 @@ class Settings:
         usual = mode.default_steps(self.options)
         untimed = self.options["timing-skip"]
         timed = self.options["steps"] or usual.timed
-        untimed = usual.untimed if untimed is None else untimed
-        return Steps(
-            max(1, untimed) if mode.runs_script else untimed, timed
-        )  # It includes the start.
+        return Steps(usual.untimed if untimed is None else untimed, timed)
 
     def kind(self, cell: Cell) -> str:
         """Return the kind of the cell's algorithm: `schedule`, `method` or `external`."""
